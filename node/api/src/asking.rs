@@ -6,8 +6,8 @@ use muster_actors::requests::Request;
 use muster_proto::ns;
 use muster_proto::stanza::{IqType, Stanza};
 use muster_proto::xml::el;
-use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::error::{ApiError, check_stanza};
@@ -16,7 +16,7 @@ use crate::rpc::query_all;
 use crate::state::Shared;
 
 /// The address of a new account or room.
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize, Deserialize, ToSchema)]
 #[allow(missing_docs)] // comments would enter the OpenAPI document
 pub struct Address {
     pub jid: String,

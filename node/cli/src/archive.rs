@@ -3,6 +3,7 @@
 use std::io::{BufWriter, Write};
 
 use clap::{Subcommand, ValueEnum};
+use muster_accounts::routes::sessions::Session;
 use muster_base::audit_log::{record_change, record_command};
 use muster_config::addresses;
 use muster_messages::archives::{ArchiveError, ArchiveSize, Archives};
@@ -89,12 +90,8 @@ pub(super) fn run(command: Command) -> Result<(), Failure> {
             let config = file.load()?;
             match Remote::find(&config)? {
                 Some(node) => {
-                    let session = node.get("/session")?.into_result()?;
-                    let mut services = session["rooms"]
-                        .as_array()
-                        .into_iter()
-                        .flatten()
-                        .filter_map(|it| it.as_str());
+                    let session: Session = node.get("/session")?.read()?;
+                    let mut services = session.rooms.iter();
                     let is_room = addresses::one(&address)
                         .is_ok_and(|it| services.any(|name| name == it.domain().as_str()));
                     let kind = if is_room { "rooms" } else { "accounts" };

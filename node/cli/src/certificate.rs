@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use clap::Subcommand;
-use muster_acme::routes::certificates::{AcceptedRenewal, CertificateList};
+use muster_acme::routes::certificates::{AcceptedRenewal, CertificateList, Renewal};
 use muster_certificates::description::DomainCertificate;
 use muster_proto::datetime::stamp;
 use muster_proto::machine::Timestamp;
@@ -49,17 +49,14 @@ pub(super) fn run(command: Command) -> Result<(), Failure> {
 }
 
 fn list(node: &Remote) -> Result<Vec<DomainCertificate>, Failure> {
-    let list = serde_json::from_value::<CertificateList>(node.get("/certificates")?.into_result()?);
-    Ok(list.map_err(to_failure)?.certificates)
+    let list: CertificateList = node.get("/certificates")?.read()?;
+    Ok(list.certificates)
 }
 
 fn renew(node: &Remote, domain: Option<String>, force: bool) -> Result<(), Failure> {
-    let accepted = node.post(
-        "/certificates/renew",
-        &json!({ "domain": domain, "force": force }),
-    )?;
-    let accepted: AcceptedRenewal =
-        serde_json::from_value(accepted.into_result()?).map_err(to_failure)?;
+    let accepted: AcceptedRenewal = node
+        .post("/certificates/renew", &Renewal { domain, force })?
+        .read()?;
     let _progress = super::progress::Progress::start("renewing");
     let deadline = Instant::now() + RENEWAL_TIME_MAX;
     while Instant::now() < deadline {

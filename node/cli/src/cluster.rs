@@ -1,26 +1,23 @@
 //! `muster cluster` and `muster node`: the status of the running node, new and removed
 //! members, and rotation.
 
-use std::path::Path;
-
 use clap::{Args, Subcommand};
 use muster_base::data_dir;
-use muster_cluster::{Load, admission};
-use muster_config::Config;
-use muster_demo::shell;
+use muster_cluster::admission;
+use muster_config::{Config, Source};
+use muster_diagnosis::node_settings::ClusterSettings;
+use muster_diagnosis::routes::cluster::{Cluster, ClusterTraffic};
 use muster_fleet::cluster_setup;
 use muster_fleet::rotation::{RotationOptions, RotationResult, SecretChange};
 use muster_proto::uri;
-use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::first_node::{self, LinkOptions};
-use super::output::{self, elements, text};
 use super::progress::{Amount, Progress};
-use super::remote::Remote;
+use super::remote::{Remote, parse};
 use super::serve::is_store_missing;
 use super::user::change_store;
-use super::{ConfigFile, Failure, to_failure};
+use super::{ConfigFile, Failure, cluster_status, output, to_failure};
 
 #[derive(Subcommand)]
 pub(super) enum Command {
@@ -93,7 +90,8 @@ pub(super) fn run(command: Command) -> Result<(), Failure> {
     match command {
         Command::Status(file) => {
             let status = Remote::must_find(&file)?.get("/status")?.into_result()?;
-            output::print(&status, || print_status(&status, &file));
+            let print = |it| cluster_status::print(&it, &file);
+            output::print(&status, || output::typed(&status, print));
         }
         Command::Create { options, file } => first_node::create(&file, &options)?,
         Command::RotateKey(options) => rotate(&options, false, None)?,
@@ -143,40 +141,26 @@ pub(super) fn run_node(NodeCommand::Drain { node, file }: NodeCommand) -> Result
 
 /// The account slots that a node still owns.
 fn slots_left(node: &Remote) -> Option<Amount> {
-    let cluster = node.get("/cluster").ok()?.into_result().ok()?;
-    let mut nodes = elements(&cluster["nodes"]).iter();
-    let own = nodes.find(|node| node["name"] == cluster["seen_by"])?;
+    let cluster: Cluster = node.get("/cluster").ok()?.read().ok()?;
+    let mut nodes = cluster.nodes.iter();
+    let own = nodes.find(|node| node.name == cluster.seen_by)?;
 
-    Some(Amount::count(own["slots"].as_u64()?, "slots left"))
+    Some(Amount::count(own.slots.into(), "slots left"))
 }
 
-fn print_status(status: &Value, file: &ConfigFile) {
-    say!("{}", table(status));
-    for node in nodes_down(status) {
-        say!("{}", restart_hint(&file.absolute(), &node));
-        say!(
-            "If it is permanently gone: muster node remove {node}",
-            node = muster_shell::operands(&[&node])
-        );
-    }
-    if !elements(&status["missing_majority"]).is_empty() {
-        say!("Most members do not answer. If they are permanently gone: muster cluster recover");
-    }
-}
-
-pub(super) fn print_settings(answer: &Value) {
+pub(super) fn print_settings(answer: ClusterSettings) {
     let mut rows = vec![["KEY", "NODES", "SOURCE", "VALUE"].map(str::to_owned)];
-    for setting in elements(&answer["settings"]) {
-        for one in elements(&setting["values"])
+    for setting in &answer.settings {
+        for one in setting
+            .values
             .iter()
-            .filter(|one| one["source"] != "default")
+            .filter(|one| one.source != Source::Default)
         {
-            let nodes = Vec::from_iter(elements(&one["nodes"]).iter().map(text)).join(", ");
             rows.push([
-                text(&setting["key"]),
-                nodes,
-                text(&one["source"]),
-                one["value"].to_string(),
+                setting.key.clone(),
+                one.nodes.join(", "),
+                output::name(one.source),
+                one.value.to_string(),
             ]);
         }
     }
@@ -184,18 +168,17 @@ pub(super) fn print_settings(answer: &Value) {
 }
 
 /// Prints the last value of each metric, with a column for each node.
-pub(super) fn print_traffic(traffic: &Value) {
-    let nodes = Vec::from_iter(traffic["nodes"].as_object().into_iter().flatten());
-
+pub(super) fn print_traffic(ClusterTraffic { nodes, .. }: ClusterTraffic) {
     let mut header = vec!["METRIC".to_owned(), "UNIT".to_owned()];
-    header.extend(nodes.iter().map(|(name, _)| (*name).clone()));
+    header.extend(nodes.keys().cloned());
     let mut rows = vec![header];
 
     for series in &muster_diagnosis::traffic::SERIES {
         let mut row = vec![series.name.to_owned(), series.unit.to_owned()];
-        for (_, node) in &nodes {
-            let values = elements(&node["series"][series.name]);
-            let last = values.last().and_then(Value::as_f64);
+        for node in nodes.values() {
+            let last = node
+                .as_ref()
+                .and_then(|it| it.series.get(series.name)?.last());
             let rounded = last.map(|value| (value * 1e3).round() / 1e3);
             row.push(rounded.map_or("-".to_owned(), |value| value.to_string()));
         }
@@ -223,7 +206,7 @@ fn rotate(
         key,
         nodes,
         skipped,
-    } = serde_json::from_value(answer).map_err(to_failure)?;
+    } = parse(&answer)?;
     let what = match secret {
         Some(SecretChange::Reseal) => {
             say!("resealed: the store needs only the server secret in use (fingerprint {key})");
@@ -281,115 +264,4 @@ fn recover(file: &ConfigFile, is_copy: bool) -> Result<(), Failure> {
     }
     say!("recovered: running nodes become ready by themselves, and other nodes can be started");
     Ok(())
-}
-
-/// The names of the members that are down.
-fn nodes_down(status: &Value) -> Vec<String> {
-    let members = status["nodes"]
-        .as_array()
-        .into_iter()
-        .flatten()
-        .map(|node| &node["member"]);
-    members
-        .filter(|member| member["state"] == "down")
-        .map(|member| text(&member["node"]))
-        .collect()
-}
-
-/// Instructions to restart a node that is down. `muster up` keeps the configurations of all nodes
-/// in sibling directories.
-fn restart_hint(own_config: &Path, node: &str) -> String {
-    let beside = own_config
-        .parent()
-        .and_then(Path::parent)
-        .map(|dir| dir.join(node).join("muster.toml"));
-    match beside.filter(|config| config.is_file()) {
-        Some(config) => format!(
-            "{node} is down. Start it again with:\n  {}",
-            shell::serve(&config)
-        ),
-        None => format!("{node} is down. Start it again on its machine: systemctl start muster"),
-    }
-}
-
-const COLUMNS: [&str; 12] = [
-    "NODE",
-    "INCARNATION",
-    "ZONE",
-    "ROLES",
-    "STATE",
-    "LINK",
-    "OWNED",
-    "BACKED",
-    "CONNECTIONS",
-    "SESSIONS",
-    "ROOMS",
-    "LOAD",
-];
-
-/// Formats the status as a table.
-fn table(status: &Value) -> String {
-    let mut rows = vec![COLUMNS.map(str::to_owned).to_vec()];
-    for node in status["nodes"].as_array().into_iter().flatten() {
-        let member = &node["member"];
-        let own = member["node"] == status["me"];
-        let gossip = if member["state"] == "down" {
-            &Value::Null
-        } else {
-            &node["gossip"]
-        };
-        let load = if own {
-            &status["load"]
-        } else {
-            &gossip["load"]
-        };
-        let both = |what: &str| {
-            let count = |of: &str| node[format!("{of}_{what}")].as_u64().unwrap_or(0);
-            format!("{}+{}", count("sessions"), count("rooms"))
-        };
-        rows.push(vec![
-            text(&member["node"]),
-            text(&member["incarnation"]),
-            text(&member["zone"]),
-            text(&member["roles"]).to_lowercase().replace(" | ", "+"),
-            text(&member["state"]),
-            text(&node["link"]),
-            both("owned"),
-            both("backed"),
-            text(&load["connections"]),
-            text(&load["sessions"]),
-            text(&load["rooms"]),
-            Load::deserialize(load)
-                .map_or_else(|_| text(load), |load| format!("{:.2}", load.level())),
-        ]);
-    }
-    let register = if status["register_reachable"] == Value::Bool(true) {
-        ""
-    } else {
-        ", the store is unavailable"
-    };
-    let epoch = text(&status["epoch"]);
-    let me = text(&status["me"]);
-    let table = output::table(rows);
-    format!(
-        "epoch {epoch}, seen by {me}{register}\n{table}\n\
-         CONNECTIONS: clients that are connected to the node. SESSIONS, ROOMS: those that the node owns.\n\
-         OWNED, BACKED: slots of sessions + slots of rooms. LOAD: below 1 the rest is headroom, above 1 work waits."
-    )
-}
-
-#[cfg(test)]
-mod tests {
-    use muster_cluster::State;
-
-    use super::*;
-
-    #[test]
-    fn the_table_omits_the_last_load_of_a_dead_node() {
-        let shows_load = |state: State| {
-            let node = json!({"member": {"node": "b", "state": state}, "gossip": {"load": {"rooms": 4711}}});
-            table(&json!({"me": "a", "nodes": [node]})).contains("4711")
-        };
-        assert!(shows_load(State::Up) && !shows_load(State::Down));
-    }
 }

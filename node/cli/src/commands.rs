@@ -4,6 +4,7 @@
 
 use serde_json::Value;
 
+use super::output::typed;
 use super::{Failure, cluster, diagnostics, doctor, room, rules, site, user};
 use muster_config::Config;
 
@@ -153,7 +154,8 @@ pub(super) static COMMANDS: std::sync::LazyLock<Vec<Definition>> = commands! {
         done: "{jid}: has a new password";
     /// Create a link at which a user chooses a new password; it works once, for 24 hours
     "user reset-link JID" ["juliet@example.org"]
-        call: "POST /accounts/{jid}/password-link", offline: Some(user::reset_link), print: Some(user::print_link);
+        call: "POST /accounts/{jid}/password-link", offline: Some(user::reset_link),
+        print: Some(|it| typed(it, user::print_link));
     /// Create such a link, and post it to the webhook that passes it to the user.
     /// The link is not shown
     "user send-reset-link JID" ["juliet@example.org"]
@@ -183,7 +185,8 @@ pub(super) static COMMANDS: std::sync::LazyLock<Vec<Definition>> = commands! {
     /// List the 100 accounts whose clients have the most unacknowledged messages
     "user waiting" [""] call: "GET /cluster/waiting", list: "sessions";
     /// Show the recent logins of an account on all nodes, and the reasons of failures
-    "user logins JID" ["juliet@example.org"] call: "GET /accounts/{jid}/logins", print: Some(diagnostics::print_logins);
+    "user logins JID" ["juliet@example.org"]
+        call: "GET /accounts/{jid}/logins", print: Some(|it| typed(it, diagnostics::print_logins));
     /// Show the profile of an account
     "user profile JID" ["juliet@example.org"] call: "GET /accounts/{jid}/profile";
     /// Replace the names and the mail address in a profile
@@ -261,7 +264,7 @@ pub(super) static COMMANDS: std::sync::LazyLock<Vec<Definition>> = commands! {
     "rules counters" [""] call: "GET /rules/counters", list: "counters";
     /// Show which rule decides on a stanza
     "rules explain FROM TO" ["ann@example.org bob@example.org --text 'Buy now'", "ann@example.org bob@example.org --kind room"]
-        call: "GET /rules/explain", print: Some(rules::print_explanation);
+        call: "GET /rules/explain", print: Some(|it| typed(it, rules::print_explanation));
 
     /// Group chats, their settings and their members
     "room";
@@ -274,7 +277,7 @@ pub(super) static COMMANDS: std::sync::LazyLock<Vec<Definition>> = commands! {
         call: "POST /rooms", rename: "jid=room", done: "{jid}: added";
     /// List the settings of a room
     "room settings ROOM" ["hall@conference.example.org"]
-        call: "GET /rooms/{room}/configuration", print: Some(room::print_settings);
+        call: "GET /rooms/{room}/configuration", print: Some(|it| typed(it, room::print_settings));
     /// Change settings of a room, each as NAME=VALUE. `muster room settings` lists the names
     "room set ROOM VALUES" ["hall@conference.example.org roomname='The hall' moderatedroom=1"]
         call: "PATCH /rooms/{room}/configuration", prepare: Some(room::parse_settings), done: "{room}: changed";
@@ -443,7 +446,7 @@ pub(super) static COMMANDS: std::sync::LazyLock<Vec<Definition>> = commands! {
     /// Let a node import a source in the import directory. Another node continues if that node dies
     "import start SOURCE" ["old-server --only example.net --dry-run"] call: "POST /imports", done: IMPORT_REQUESTED;
     /// Show the latest request for an import, a restore or a cancellation, with its report
-    "import status" [""] call: "GET /import-request", print: Some(super::import_request::print);
+    "import status" [""] call: "GET /import-request", print: Some(|it| typed(it, super::import_request::print));
     /// Stop the latest request, or dismiss its result if it has ended
     "import stop" [""] call: "DELETE /import-request", done: "The request is stopped or dismissed.";
     /// Let a node give up the import or restore of a domain. A request that works on it is stopped
@@ -461,10 +464,11 @@ pub(super) static COMMANDS: std::sync::LazyLock<Vec<Definition>> = commands! {
     /// List the nodes that recently joined, left or failed, newest first
     "cluster events" [""] call: "GET /cluster/events", list: "events", columns: "at node what took_ms";
     /// Show the present load of each node. Rates are per second, and --json has the last hour
-    "cluster traffic" [""] call: "GET /cluster/traffic", print: Some(cluster::print_traffic);
+    "cluster traffic" [""] call: "GET /cluster/traffic", print: Some(|it| typed(it, cluster::print_traffic));
     /// Show the accounts, rooms, domains and IP addresses that have caused the most stanzas
     /// in the last minutes
-    "cluster top" ["", "--node node-2 --minutes 1"] call: "GET /cluster/top", print: Some(super::top::print);
+    "cluster top" ["", "--node node-2 --minutes 1"]
+        call: "GET /cluster/top", print: Some(|it| typed(it, super::top::print));
     /// Show the slot of an account or a room, its owner, and the nodes that would take over
     "cluster ring JID" ["juliet@example.org"]
         call: "GET /ring", done: "address     {jid}\nslot        {slot}\nowner       {owner}\npreference  {preference}";
@@ -487,7 +491,7 @@ pub(super) static COMMANDS: std::sync::LazyLock<Vec<Definition>> = commands! {
         call: "GET /cluster", list: "nodes", columns: "name state zone version since link rtt_ms connections sessions rooms";
     /// Compare the settings that the nodes have in their files and variables. --json
     /// includes the defaults
-    "node settings" [""] call: "GET /cluster/settings", print: Some(cluster::print_settings);
+    "node settings" [""] call: "GET /cluster/settings", print: Some(|it| typed(it, cluster::print_settings));
     "node drain" ["", "node-2"] uses: "POST /drain, POST /nodes/{node}/{action}";
     /// End the drain of a node, so that it takes clients again
     "node resume NODE" ["node-2"] call: "POST /nodes/{node}/return", done: "{node} returns to service";
@@ -504,7 +508,7 @@ pub(super) static COMMANDS: std::sync::LazyLock<Vec<Definition>> = commands! {
     /// Distant clusters that serve the same domains
     "site";
     /// Show the sites with their links, backlogs and numbers of addresses
-    "site status" [""] call: "GET /sites", print: Some(site::print_status);
+    "site status" [""] call: "GET /sites", print: Some(|it| typed(it, site::print_status));
     /// Make this running cluster the primary site, or change the addresses of the primary site
     "site init NAME" ["berlin --address berlin.example.org:7300"]
         call: "POST /sites/init", rename: "addresses=address", omit: "minutes",

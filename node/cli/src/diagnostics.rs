@@ -7,15 +7,14 @@ use std::time::Duration;
 use clap::Args;
 use muster_accounts::logins::Logins;
 use muster_actors::diagnostics::{LoginRecord, Trace, TraceEvent};
+use muster_diagnosis::routes::diagnostics::NewTrace;
 use muster_diagnosis::traces::TraceEvents;
 use muster_proto::machine::Timestamp;
 use muster_proto::{datetime, uri};
-use serde::Serialize;
-use serde::de::DeserializeOwned;
-use serde_json::{Value, json};
+use serde_json::json;
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::remote::{Remote, Response};
+use super::remote::Remote;
 use super::{ConfigFile, Failure, output, to_failure};
 
 /// The interval at which new events are read.
@@ -32,17 +31,8 @@ pub(super) struct TraceCommand {
     file: ConfigFile,
 }
 
-fn read<T: DeserializeOwned>(response: Response) -> Result<T, Failure> {
-    serde_json::from_value(response.into_result()?).map_err(to_failure)
-}
-
 fn time(millis: u64) -> String {
     datetime::stamp(Timestamp(millis))
-}
-
-/// The name of a variant in the API.
-fn name(value: impl Serialize) -> String {
-    json!(value).as_str().unwrap_or_default().to_owned()
 }
 
 /// The values that are set, each as ` name="value"`. The quotes keep a client's text from
@@ -83,10 +73,7 @@ fn login_line(record: &LoginRecord) -> String {
 }
 
 /// Prints the login history of an account, oldest first.
-pub(super) fn print_logins(answer: &Value) {
-    let Ok(Logins { logins, .. }) = serde_json::from_value(answer.clone()) else {
-        return say!("{answer:#}");
-    };
+pub(super) fn print_logins(Logins { logins, .. }: Logins) {
     for record in logins.iter().rev() {
         say!("{}", login_line(record));
     }
@@ -107,8 +94,8 @@ fn event_line(event: &TraceEvent) -> String {
         detail,
         ..
     } = event;
-    let direction = name(event.direction);
-    let outcome = name(event.outcome);
+    let direction = output::name(event.direction);
+    let outcome = output::name(event.outcome);
     let kind = event.kind.as_deref().unwrap_or("-");
     let fields = fields(&[
         ("from", from),
@@ -135,10 +122,11 @@ pub(super) fn trace(command: &TraceCommand) -> Result<(), Failure> {
     let mut interrupt = listen(SignalKind::interrupt())?;
     let mut terminate = listen(SignalKind::terminate())?;
     let mut hangup = listen(SignalKind::hangup())?;
-    let trace: Trace = read(node.post(
-        "/traces",
-        &json!({ "jid": command.address, "seconds": command.seconds }),
-    )?)?;
+    let request = NewTrace {
+        jid: command.address.clone(),
+        seconds: command.seconds,
+    };
+    let trace: Trace = node.post("/traces", &request)?.read()?;
     eprintln!(
         "Tracing {} on all nodes until {}. Ctrl-C stops the trace.",
         trace.jid,
@@ -148,7 +136,7 @@ pub(super) fn trace(command: &TraceCommand) -> Result<(), Failure> {
     let mut after = String::new();
     let mut missing = BTreeSet::new();
     loop {
-        let page: TraceEvents = read(node.get(&format!("{path}?after={after}"))?)?;
+        let page: TraceEvents = node.get(&format!("{path}?after={after}"))?.read()?;
         if page.lost > 0 {
             eprintln!(
                 "{} events were dropped, because they came faster than they were read.",

@@ -9,9 +9,10 @@ use muster_certificates::Certificates;
 use muster_config::{Config, ConfigError};
 use muster_demo::shell;
 use muster_diagnosis::doctor::{self, Report};
-use serde_json::json;
+use muster_diagnosis::routes::checks::CheckOptions;
+use muster_diagnosis::routes::cluster::ClusterHealth;
 
-use super::remote::{Remote, Response};
+use super::remote::{Remote, Response, parse};
 use super::{ConfigFile, Failure, output, to_failure};
 
 /// The timeout of a request to the node. The node can have to finish another run first.
@@ -46,11 +47,12 @@ pub(super) struct Doctor {
 
 pub(super) fn run(options: &Doctor) -> Result<(), Failure> {
     let (config, issues) = Config::load_despite_certificates(&options.file.config)?;
+    let request = CheckOptions {
+        remote: options.remote.clone(),
+    };
     let mut report = match Remote::find(&config)?.map(|node| node.with_timeout(RESPONSE_TIME_MAX)) {
-        Some(node) => match node.post("/cluster/checks", &json!({ "remote": options.remote })) {
-            Ok(Response::Success(report)) => {
-                with_warnings(&node, serde_json::from_value(report).map_err(to_failure)?)?
-            }
+        Some(node) => match node.post("/cluster/checks", &request) {
+            Ok(Response::Success(report)) => with_warnings(&node, parse(&report)?)?,
             Ok(Response::Error(400, why)) => return Err(to_failure(why)),
             Ok(Response::Error(_, why)) | Err(Failure::Other(why)) => {
                 let fix =
@@ -99,9 +101,7 @@ pub(super) fn run(options: &Doctor) -> Result<(), Failure> {
 
 /// Adds the warnings of the health page.
 fn with_warnings(node: &Remote, mut report: Report) -> Result<Report, Failure> {
-    let mut health = node.get("/cluster/health")?.into_result()?;
-    let warnings: Vec<Finding> =
-        serde_json::from_value(health["warnings"].take()).map_err(to_failure)?;
+    let ClusterHealth { warnings, .. } = node.get("/cluster/health")?.read()?;
     if warnings.is_empty() {
         report.extend([Check::Cluster.finding(Severity::Ok, HEALTHY, "")]);
     }

@@ -18,7 +18,7 @@ use serde_json::{Map, Value, json};
 
 use super::arguments::number;
 use super::progress::{self, Amount, Progress};
-use super::remote::{Remote, Response};
+use super::remote::{Remote, Response, parse};
 use super::user::change_users;
 use super::{ConfigFile, Failure, output, to_failure};
 
@@ -205,17 +205,16 @@ fn remove(Named { name, file }: &Named, waits: bool) -> Result<(), Failure> {
 fn await_erasure(node: &Remote, name: &str) -> Result<(), Failure> {
     let _progress = Progress::start("erasing");
     loop {
-        let domain = match node.get(&path(name))? {
+        let domain: DomainDetails = match node.get(&path(name))? {
             Response::Error(404, _) => return Ok(()),
-            response => response.into_result()?,
+            response => response.read()?,
         };
         // The name can have a new holder by now.
-        if domain["state"] != "removing" {
+        if domain.state != "removing" {
             return Ok(());
         }
 
-        let used = |kind: &str| domain[kind]["used"].as_u64().unwrap_or(0);
-        let left = used("accounts") + used("rooms");
+        let left = domain.accounts.used.unwrap_or(0) + domain.rooms.used.unwrap_or(0);
         progress::set("erasing", Amount::count(left, "accounts and rooms left"));
         std::thread::sleep(Duration::from_millis(500));
     }
@@ -260,8 +259,7 @@ fn confirm(name: &str) -> Result<(), Failure> {
 }
 
 fn list(node: &Remote) -> Result<(), Failure> {
-    let page: DomainPage =
-        serde_json::from_value(node.get_all("/domains", "domains", None)?).map_err(to_failure)?;
+    let page: DomainPage = parse(&node.get_all("/domains", "domains", None)?)?;
     output::print(&page, || {
         for domain in &page.domains {
             let note = if domain.source == "file" {
@@ -279,8 +277,7 @@ fn list(node: &Remote) -> Result<(), Failure> {
 }
 
 fn show(response: Response) -> Result<(), Failure> {
-    let domain: DomainDetails =
-        serde_json::from_value(response.into_result()?).map_err(to_failure)?;
+    let domain: DomainDetails = response.read()?;
     output::print(&json!(domain), || print(domain));
     Ok(())
 }

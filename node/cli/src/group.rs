@@ -1,11 +1,13 @@
 //! `muster group`: the commands for shared groups that need several calls.
 
 use clap::{Args, Subcommand, ValueEnum};
-use muster_accounts::routes::groups::{GroupDetails, GroupMember, MemberChange};
+use muster_accounts::routes::groups::{
+    ChangedMembers, GroupDetails, GroupMember, MemberChange, MemberPage,
+};
 use muster_proto::uri;
 use serde_json::json;
 
-use super::remote::Remote;
+use super::remote::{Remote, parse};
 use super::{ConfigFile, Failure, output, to_failure};
 
 /// The number of members in one request. A request can have 64 KiB.
@@ -86,10 +88,11 @@ fn show(target: &Target) -> Result<(), Failure> {
     let (node, domain) = target.open()?;
     let path = target.path(&domain);
     let mut answer = node.get(&path)?.into_result()?;
-    let group = serde_json::from_value(answer.clone()).map_err(to_failure)?;
-    answer["accounts"] =
-        node.get_all(&format!("{path}/members"), "members", None)?["members"].take();
-    let members = serde_json::from_value(answer["accounts"].clone()).map_err(to_failure)?;
+    let group = parse(&answer)?;
+    let mut page = node.get_all(&format!("{path}/members"), "members", None)?;
+    let MemberPage { members, .. } = parse(&page)?;
+
+    answer["accounts"] = page["members"].take();
     output::print(&answer, || print(group, members));
     Ok(())
 }
@@ -147,7 +150,7 @@ impl Target {
 }
 
 impl Members {
-    /// Sends the change for all accounts. `counter` names the number in the answer that is printed.
+    /// Sends the change for all accounts. `counter` names the printed number of changes.
     fn change(
         &self,
         counter: &str,
@@ -162,10 +165,9 @@ impl Members {
         let path = format!("{}/members", self.group.path(&domain));
         let mut count = 0;
         for accounts in all.chunks(MEMBERS_PER_REQUEST) {
-            let answer = node
-                .post(&path, &change(accounts.to_vec()))?
-                .into_result()?;
-            count += answer[counter].as_u64().unwrap_or_default();
+            let changed: ChangedMembers = node.post(&path, &change(accounts.to_vec()))?.read()?;
+            // A request either adds or removes.
+            count += changed.added + changed.removed;
         }
         output::print(&json!({ counter: count }), || {
             say!("{}: {count} {counter}", self.group.id)

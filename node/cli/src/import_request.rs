@@ -1,13 +1,12 @@
 //! The command that a node runs for an import request, and the output of `muster import status`.
 
 use muster_transfer::import_requests::RUN_VARIABLE;
+use muster_transfer::routes::imports::LatestImportRequest;
 use rustix::process::{
     Resource, Rlimit, Signal, getrlimit, set_parent_process_death_signal, setrlimit,
 };
-use serde_json::Value;
 
-use super::output::{self, elements, text};
-use super::{Failure, to_failure};
+use super::{Failure, output, to_failure};
 
 /// The memory of a command that a node runs, in bytes.
 const MEMORY_BYTES_MAX: u64 = 1 << 30;
@@ -42,31 +41,21 @@ pub(super) fn limit_process() -> Result<(), Failure> {
 }
 
 /// Prints the response of `GET /import-request`.
-pub(super) fn print(response: &Value) {
-    let (request, work) = (&response["request"], &response["request"]["work"]);
-    if request.is_null() {
+pub(super) fn print(response: LatestImportRequest) {
+    let Some(request) = response.request else {
         return say!("No import or restore was requested.");
-    }
-
-    let dry_run = if work["dry_run"] == true {
-        ", dry run"
-    } else {
-        ""
     };
+
+    let work = request.work;
+    let dry_run = if work.dry_run { ", dry run" } else { "" };
     let rows = [
-        ("work", format!("{}{dry_run}", text(&work["kind"]))),
-        ("source", text(&work["source"])),
-        (
-            "only",
-            Vec::from_iter(elements(&work["only"]).iter().map(text)).join(", "),
-        ),
-        ("who", text(&request["who"])),
-        ("state", text(&request["state"])),
-        ("node", text(&request["node"])),
-        (
-            "error",
-            request["error"].as_str().unwrap_or_default().to_owned(),
-        ),
+        ("work", format!("{}{dry_run}", output::name(work.kind))),
+        ("source", work.source),
+        ("only", work.only.join(", ")),
+        ("who", request.who),
+        ("state", output::name(request.state)),
+        ("node", request.node.unwrap_or_else(|| "-".to_owned())),
+        ("error", request.error.unwrap_or_default()),
     ];
     let rows = rows.into_iter().filter(|(_, value)| !value.is_empty());
     say!(
@@ -74,10 +63,7 @@ pub(super) fn print(response: &Value) {
         output::table(rows.map(|(name, value)| [name.to_owned(), value]))
     );
 
-    if let Some(report) = request["report"]
-        .as_str()
-        .filter(|report| !report.is_empty())
-    {
-        say!("\n{}", report.trim_end());
+    if !request.report.is_empty() {
+        say!("\n{}", request.report.trim_end());
     }
 }

@@ -22,6 +22,7 @@ pub mod arguments;
 mod backup;
 mod certificate;
 mod cluster;
+mod cluster_status;
 mod commands;
 mod derived;
 mod diagnostics;

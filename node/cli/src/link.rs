@@ -11,7 +11,7 @@ use muster_proto::uri;
 use serde::Deserialize;
 
 use super::progress::{self, Amount, Progress};
-use super::remote::Remote;
+use super::remote::{Remote, parse};
 use super::{ConfigFile, Failure, output, to_failure};
 
 #[derive(Args)]
@@ -45,6 +45,14 @@ pub(super) struct Link {
     dry_run: bool,
     #[command(flatten)]
     file: ConfigFile,
+}
+
+/// The members of `GET /accounts` that `--all` needs, with the sources as options name them.
+#[derive(Deserialize)]
+struct AccountPage {
+    accounts: Vec<ListedAccount>,
+    #[serde(default)]
+    unanswered_sites: Vec<String>,
 }
 
 #[derive(Deserialize)]
@@ -100,8 +108,7 @@ impl Link {
                 with_roles: !self.all,
                 by_name,
             };
-            let answer = node.post("/accounts/link", &request)?.into_result()?;
-            let part: LinkReport = serde_json::from_value(answer).map_err(to_failure)?;
+            let part: LinkReport = node.post("/accounts/link", &request)?.read()?;
             report.accounts.extend(part.accounts);
             report.failed += part.failed;
             Ok(())
@@ -130,14 +137,17 @@ impl Link {
             ));
         }
         let domain = uri::encode(&self.domain.clone().map_or_else(|| node.only_domain(), Ok)?);
-        let mut all = node.get_all(&format!("/accounts?domain={domain}"), "accounts", None)?;
-        if let Some(sites) = all.get("unanswered_sites") {
+        let all = node.get_all(&format!("/accounts?domain={domain}"), "accounts", None)?;
+        let AccountPage {
+            mut accounts,
+            unanswered_sites,
+        } = parse(&all)?;
+        if !unanswered_sites.is_empty() {
+            let sites = serde_json::json!(unanswered_sites);
             return Err(to_failure(format!(
                 "nothing was changed, because these sites do not answer: {sites}"
             )));
         }
-        let mut accounts: Vec<ListedAccount> =
-            serde_json::from_value(all["accounts"].take()).map_err(to_failure)?;
         if accounts.is_empty() {
             return Err(to_failure("the domain is unknown, or has no accounts"));
         }

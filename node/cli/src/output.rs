@@ -6,6 +6,7 @@ use std::sync::OnceLock;
 use clap::Args;
 use muster_base::escape;
 use serde::Serialize;
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::{Failure, to_failure};
@@ -49,6 +50,15 @@ pub(super) fn print(result: &impl Serialize, print_text: impl FnOnce()) {
         super::progress::suspend(|| _ = writeln!(io::stdout(), "{}", escape::lines(&text)))
     } else {
         print_text()
+    }
+}
+
+/// Prints a response in the layout for its type. A node of another version can send a response that
+/// does not fit the type, and that one is printed as JSON.
+pub(super) fn typed<T: DeserializeOwned>(response: &Value, print_text: impl FnOnce(T)) {
+    match T::deserialize(response) {
+        Ok(result) => print_text(result),
+        Err(_) => say!("{response:#}"),
     }
 }
 
@@ -105,6 +115,11 @@ pub(super) fn table<Row: AsRef<[String]>>(rows: impl IntoIterator<Item = Row>) -
 /// The elements of an array. Other values have none.
 pub(super) fn elements(value: &Value) -> &[Value] {
     value.as_array().map_or(&[], Vec::as_slice)
+}
+
+/// The name of a variant in the API.
+pub(super) fn name(variant: impl Serialize) -> String {
+    text(&json!(variant))
 }
 
 /// A value without quotes.

@@ -5,6 +5,7 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use muster_accounts::routes::sessions::Session;
 use muster_api::{PATH, Refusal};
 use muster_base::author::{USER_HEADER, local_user};
 use muster_base::http_client::{HttpClient, Limits};
@@ -12,6 +13,7 @@ use muster_config::Config;
 use muster_demo::shell;
 use muster_proto::uri;
 use serde::Serialize;
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::output::{elements, text};
@@ -186,8 +188,9 @@ impl Remote {
 
     /// The name of the domain, for a command that names none.
     pub(super) fn only_domain(&self) -> Result<String, Failure> {
-        match elements(&self.get("/session")?.into_result()?["domains"]) {
-            [only] => Ok(text(only)),
+        let session: Session = self.get("/session")?.read()?;
+        match session.domains.as_slice() {
+            [only] => Ok(only.clone()),
             _ => Err(to_failure(
                 "there are several domains: name one with --domain",
             )),
@@ -248,11 +251,9 @@ impl Remote {
         let status = response.status();
         let body = response.body();
         if status.is_success() {
-            let invalid =
-                |error| to_failure(format!("the response of the node is invalid: {error}"));
             return serde_json::from_slice(body)
                 .map(Response::Success)
-                .map_err(invalid);
+                .map_err(invalid_response);
         }
         let why = serde_json::from_slice::<Refusal>(body)
             .map_or_else(|_| format!("HTTP status {status}"), |it| it.error);
@@ -268,6 +269,21 @@ impl Response {
             Self::Error(_, why) => Err(to_failure(why)),
         }
     }
+
+    /// The result of the request as the type of its route, or its failure.
+    pub(super) fn read<T: DeserializeOwned>(self) -> Result<T, Failure> {
+        parse(&self.into_result()?)
+    }
+}
+
+/// Reads a result as the type of its route. The JSON stays for `--json`, because the type drops the
+/// members that this build does not know.
+pub(super) fn parse<T: DeserializeOwned>(result: &Value) -> Result<T, Failure> {
+    T::deserialize(result).map_err(invalid_response)
+}
+
+pub(super) fn invalid_response(error: impl std::fmt::Display) -> Failure {
+    to_failure(format!("the response of the node is invalid: {error}"))
 }
 
 /// Fails if a response lacks the part of a node or a site, or if a change has not

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use muster_rooms::routes::room_admin::{FormField, RoomConfiguration};
 use serde_json::{Value, json};
 
 use super::output::{self, elements, text};
@@ -27,31 +28,21 @@ pub(super) fn parse_settings(input: &mut Value) -> Result<(), Failure> {
     Ok(())
 }
 
-pub(super) fn print_settings(form: &Value) {
-    let row = |field: &Value| {
-        let values: Vec<_> = elements(&field["values"]).iter().map(text).collect();
-        let options: Vec<_> = elements(&field["options"])
-            .iter()
-            .map(|option| text(&option["value"]))
-            .collect();
+pub(super) fn print_settings(form: RoomConfiguration) {
+    let row = |field: FormField| {
+        let options = Vec::from_iter(field.options.into_iter().map(|option| option.value));
         let options = if options.is_empty() {
             String::new()
         } else {
             format!(" ({})", options.join(", "))
         };
         [
-            text(&field["name"]).replace(PREFIX, ""),
-            values.join(", "),
-            text(&field["label"]) + &options,
+            field.name.replace(PREFIX, ""),
+            field.values.join(", "),
+            field.label + &options,
         ]
     };
     let header = ["NAME", "VALUE", "MEANING"].map(str::to_owned);
-    say!(
-        "{}",
-        output::table(
-            [header]
-                .into_iter()
-                .chain(elements(&form["fields"]).iter().map(row))
-        )
-    );
+    let rows = form.fields.into_iter().map(row);
+    say!("{}", output::table([header].into_iter().chain(rows)));
 }

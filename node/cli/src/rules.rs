@@ -1,9 +1,11 @@
 //! The files and the output of `muster rules`.
 
+use muster_proto::rules::ALL_DOMAINS;
+use muster_tenants::routes::rules::RuleExplanation;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::output::{elements, text};
+use super::output::{self, elements};
 use super::{Failure, to_failure};
 
 /// A file of rules.
@@ -35,22 +37,21 @@ pub(super) fn print_file(list: &Value) {
     say!("{}", file.unwrap_or_else(|| list.to_string()).trim_end());
 }
 
-pub(super) fn print_explanation(explanation: &Value) {
-    for rule in elements(&explanation["matches"]) {
-        let list = rule["list"]
-            .as_str()
-            .filter(|it| *it != muster_proto::rules::ALL_DOMAINS)
-            .unwrap_or("the cluster");
-        let effect = if rule["decides"] == true {
+pub(super) fn print_explanation(explanation: RuleExplanation) {
+    for rule in explanation.matches {
+        let list = if rule.list == ALL_DOMAINS {
+            "the cluster"
+        } else {
+            &rule.list
+        };
+        let effect = if rule.decides {
             "decides"
         } else {
             "matches, but does not decide"
         };
-        say!(
-            "Rule {} of {list} {effect}: {}",
-            rule["name"],
-            text(&rule["action"])
-        );
+        let quoted_name = json!(rule.name);
+        let action = output::name(rule.action);
+        say!("Rule {quoted_name} of {list} {effect}: {action}");
     }
-    say!("Result: {}", text(&explanation["action"]));
+    say!("Result: {}", output::name(explanation.action));
 }

@@ -15,6 +15,7 @@ use muster_tenant_state::settings::{
     Edit, Editor, SettingChange, SettingsError, SettingsOutcome, SettingsPatch,
 };
 use muster_tenants::cluster_settings::{self, History, ListedRevision};
+use muster_tenants::routes::revisions::Undo;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
@@ -146,8 +147,7 @@ pub(super) fn run(command: Command) -> Result<(), Failure> {
         }
         Command::History(options) => history(&options),
         Command::Undo { revision, options } => {
-            let remote =
-                |node: &Remote| node.post(&options.path("undo"), &json!({ "revision": revision }));
+            let remote = |node: &Remote| node.post(&options.path("undo"), &Undo { revision });
             let direct =
                 async |editor: Editor<'_>| match History::read(&editor, options.domain.as_deref())
                     .await?
@@ -223,7 +223,7 @@ fn call<T: DeserializeOwned>(
     match Remote::find(config)?
         .filter(|node| !matches!(node.get("/tokens"), Ok(Response::Error(503, _))))
     {
-        Some(node) => serde_json::from_value(remote(&node)?.into_result()?).map_err(to_failure),
+        Some(node) => remote(&node)?.read(),
         None => with_store(config, async |storage| {
             if let Some((command, subject)) = change {
                 record_change(config, &*storage, command, subject).await?;

@@ -14,7 +14,7 @@ use serde_json::json;
 
 use super::backup::write_atomically;
 use super::owner::as_owner;
-use super::remote::Remote;
+use super::remote::{Remote, invalid_response};
 use super::{ConfigFile, EXIT_USAGE, Failure, output, to_failure};
 
 /// The timeout of the request to the node. The node itself waits up to ten seconds for other nodes.
@@ -114,9 +114,7 @@ fn collect(config: &Config, options: &Collect) -> Result<SupportBundle, Failure>
         Remote::find(config)?.map(|node| node.with_timeout(RESPONSE_TIME_MAX).get(&path));
 
     let reason = match response {
-        Some(Ok(response)) => {
-            return serde_json::from_value(response.into_result()?).map_err(invalid_response);
-        }
+        Some(Ok(response)) => return response.read(),
         // The files of this machine are no substitute for those of another site.
         Some(Err(failure)) if options.site.is_some() => return Err(failure),
         None if options.site.is_some() => return Err(Remote::absence(config, &options.file)),
@@ -126,8 +124,4 @@ fn collect(config: &Config, options: &Collect) -> Result<SupportBundle, Failure>
         None => "The node does not run, or has no admin API.",
     };
     support_bundle::without_node(config, reason).map_err(to_failure)
-}
-
-fn invalid_response(error: impl std::fmt::Display) -> Failure {
-    to_failure(format!("the response of the node is invalid: {error}"))
 }

@@ -1,51 +1,48 @@
 //! The output of `muster cluster top`.
 
-use serde_json::Value;
+use muster_diagnosis::routes::top::{Top, TopEntry, TopList};
 
-use super::output::{self, elements, text};
+use super::output;
 
-/// The member of each list in the response, and the title of its first column.
-const LISTS: [(&str, &str); 4] = [
-    ("accounts", "ACCOUNT"),
-    ("rooms", "ROOM"),
-    ("domains", "DOMAIN"),
-    ("addresses", "IP ADDRESS"),
-];
-
-fn row(entry: &Value) -> [String; 4] {
-    let rate = format!("{:.1}", entry["per_second"].as_f64().unwrap_or_default());
-    let nodes = entry["nodes"].as_object().into_iter().flatten();
+fn row(entry: &TopEntry) -> [String; 4] {
+    let nodes = entry.nodes.iter();
     let nodes = Vec::from_iter(nodes.map(|(node, count)| format!("{node}={count}")));
     [
-        text(&entry["name"]),
-        text(&entry["count"]),
-        rate,
+        entry.name.clone(),
+        entry.count.to_string(),
+        format!("{:.1}", entry.per_second),
         nodes.join(" "),
     ]
 }
 
-pub(super) fn print(top: &Value) {
-    say!("The last {} seconds:", top["seconds"]);
-    for (node, seconds) in top["restarted"].as_object().into_iter().flatten() {
+pub(super) fn print(top: Top) {
+    say!("The last {} seconds:", top.seconds);
+    for (node, seconds) in &top.restarted {
         say!("{node} started again {seconds} seconds ago. Its earlier counts are missing.");
     }
 
-    for (member, title) in LISTS {
-        let list = &top[member];
-        let unit = text(&list["unit"]);
-        let entries = elements(&list["entries"]);
-        if entries.is_empty() {
-            say!("\nNo {member} are listed.");
-        } else {
-            let head = [title, unit.as_str(), "per second", "nodes"].map(str::to_uppercase);
-            say!(
-                "\n{}",
-                output::table([head].into_iter().chain(entries.iter().map(row)))
-            );
-        }
+    print_list("accounts", "ACCOUNT", Some(&top.accounts));
+    print_list("rooms", "ROOM", Some(&top.rooms));
+    print_list("domains", "DOMAIN", Some(&top.domains));
+    print_list("addresses", "IP ADDRESS", top.addresses.as_ref());
+}
 
-        if let Some(error_max @ 1..) = list["error_max"].as_u64() {
-            say!("Each count can be too low by up to {error_max} {unit}.");
+/// `title` is the title of the first column.
+fn print_list(name: &str, title: &str, list: Option<&TopList>) {
+    match list {
+        Some(TopList { unit, entries, .. }) if !entries.is_empty() => {
+            let head = [title, unit.as_str(), "per second", "nodes"].map(str::to_uppercase);
+            let rows = [head].into_iter().chain(entries.iter().map(row));
+            say!("\n{}", output::table(rows));
         }
+        _ => say!("\nNo {name} are listed."),
+    }
+
+    if let Some(TopList {
+        unit, error_max, ..
+    }) = list
+        && *error_max > 0
+    {
+        say!("Each count can be too low by up to {error_max} {unit}.");
     }
 }

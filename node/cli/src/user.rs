@@ -9,20 +9,23 @@ use clap::Subcommand;
 use jid::BareJid;
 use muster_accounts::invitations::{self, NewInvitation};
 use muster_accounts::link::SourceName;
-use muster_accounts::password_links::{self, OPERATOR};
+use muster_accounts::password_links::{self, OPERATOR, PasswordLink};
+use muster_accounts::routes::accounts::{ImportResult, NewAccount};
 use muster_accounts::users::{self, ImportList, UserError, Users};
 use muster_actors::AccountService;
 use muster_actors::storage::restore_marker::RestoreMarker;
 use muster_actors::storage::{self, Storage};
+use muster_api::asking::Address;
 use muster_base::audit_log;
 use muster_config::{Config, addresses};
+use muster_tenants::routes::domains::DomainDetails;
+use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::output::{self, text};
 use super::password::PasswordSource;
 use super::progress::{self, Amount, Progress};
 use super::remote::{Remote, Response};
-use super::{ConfigFile, EXIT_UNAVAILABLE, Failure, to_failure};
+use super::{ConfigFile, EXIT_UNAVAILABLE, Failure, output, to_failure};
 
 #[derive(Subcommand)]
 pub(super) enum Command {
@@ -74,10 +77,14 @@ pub(super) fn run(command: Command) -> Result<(), Failure> {
             let password = (source == SourceName::Local)
                 .then(|| password.read())
                 .transpose()?;
-            add(
-                &config,
-                json!({ "jid": jid, "password": password, "source": source, "subject": subject, "site": site }),
-            )
+            let account = NewAccount {
+                jid,
+                password,
+                source,
+                subject,
+                site,
+            };
+            add(&config, &account)
         }
         Command::Link(link) => link.run(),
         Command::Mechanisms(options) => super::import::mechanisms(&options),
@@ -99,25 +106,31 @@ pub(super) fn normalise(config: &Config, input: &mut Value) -> Result<(), Failur
         let Some(text) = input[name].as_str() else {
             continue;
         };
-        if !text.contains('@') {
-            // A short name depends on the stored domains, which this call loads.
-            with_store(config, async |_| Ok(()))?;
-        }
-        let address = addresses::account(text, input["domain"].as_str(), &config.options.domains);
-        input[name] = address.map_err(to_failure)?.into();
+        input[name] = normal_address(config, text, input["domain"].as_str())?.into();
     }
     Ok(())
 }
 
-fn add(config: &Config, mut account: Value) -> Result<(), Failure> {
-    let password = account["password"].as_str().map(str::to_owned);
-    let jid = match (Remote::find(config)?, password) {
-        (Some(node), _) => text(&node.post("/accounts", &account)?.into_result()?["jid"]),
-        (None, Some(password)) if account["site"].is_null() => {
-            normalise(config, &mut account)?;
-            let jid = text(&account["jid"]);
+fn normal_address(config: &Config, text: &str, domain: Option<&str>) -> Result<String, Failure> {
+    if !text.contains('@') {
+        // A short name depends on the stored domains, which this call loads.
+        with_store(config, async |_| Ok(()))?;
+    }
+    addresses::account(text, domain, &config.options.domains).map_err(to_failure)
+}
+
+/// The account that the arguments of a derived command name.
+fn jid_of(input: &Value) -> Result<String, Failure> {
+    Ok(Address::deserialize(input).map_err(to_failure)?.jid)
+}
+
+fn add(config: &Config, account: &NewAccount) -> Result<(), Failure> {
+    let jid = match (Remote::find(config)?, &account.password) {
+        (Some(node), _) => node.post("/accounts", account)?.read::<Address>()?.jid,
+        (None, Some(password)) if account.site.is_none() => {
+            let jid = normal_address(config, &account.jid, None)?;
             change_users(config, "user add", &[jid.as_str()], async |users| {
-                users.add(&jid, &password).await
+                users.add(&jid, password).await
             })?;
             jid
         }
@@ -129,7 +142,7 @@ fn add(config: &Config, mut account: Value) -> Result<(), Failure> {
 }
 
 pub(super) fn remove(config: &Config, input: &Value) -> Result<Value, Failure> {
-    let jid = text(&input["jid"]);
+    let jid = jid_of(input)?;
     let account = change_users(config, "user remove", &[jid.as_str()], async |users| {
         users.remove(&jid).await
     })?;
@@ -142,8 +155,13 @@ pub(super) fn remove(config: &Config, input: &Value) -> Result<Value, Failure> {
 }
 
 pub(super) fn set_password(config: &Config, input: &Value) -> Result<Value, Failure> {
-    let jid = text(&input["jid"]);
-    let password = text(&input["password"]);
+    #[derive(Deserialize)]
+    struct Arguments {
+        jid: String,
+        password: String,
+    }
+
+    let Arguments { jid, password } = Arguments::deserialize(input).map_err(to_failure)?;
     change_users(config, "user password", &[jid.as_str()], async |users| {
         users.set_password(&jid, &password).await
     })
@@ -151,26 +169,22 @@ pub(super) fn set_password(config: &Config, input: &Value) -> Result<Value, Fail
 }
 
 pub(super) fn reset_link(config: &Config, input: &Value) -> Result<Value, Failure> {
-    let jid = text(&input["jid"]);
+    let jid = jid_of(input)?;
     change_users(config, "user reset-link", &[jid.as_str()], async |users| {
         password_links::create(&users, &jid, OPERATOR, None).await
     })
     .map(|it| json!(it))
 }
 
-pub(super) fn print_link(link: &Value) {
-    say!(
-        "{}\nvalid once, until {}",
-        text(&link["url"]),
-        text(&link["expires"])
-    );
-    if text(&link["url"]).starts_with('/') {
+pub(super) fn print_link(PasswordLink { url, expires }: PasswordLink) {
+    say!("{url}\nvalid once, until {expires}");
+    if url.starts_with('/') {
         say!("no domain has a web_url: put the address of the web chat before this path");
     }
 }
 
 pub(super) fn reset_totp(config: &Config, input: &Value) -> Result<Value, Failure> {
-    let jid = text(&input["jid"]);
+    let jid = jid_of(input)?;
     change_users(config, "user reset-totp", &[jid.as_str()], async |users| {
         muster_accounts::totp::reset(&users, &jid).await
     })
@@ -214,7 +228,7 @@ fn import(config: &Config, file: &Path, replace: bool) -> Result<(), Failure> {
             let _progress = Progress::polling("importing", move || existing_accounts(&observer));
             match node.post_text(&format!("/accounts/import?replace={replace}"), &text)? {
                 Response::Error(400, why) => return Err(refused(why)),
-                answer => answer.into_result()?["added"].as_u64().unwrap_or_default(),
+                answer => answer.read::<ImportResult>()?.added as u64,
             }
         }
         None => with_users(config, async |users| {
@@ -232,9 +246,9 @@ fn import(config: &Config, file: &Path, replace: bool) -> Result<(), Failure> {
 fn existing_accounts(node: &Remote) -> Option<Amount> {
     let name = node.only_domain().ok()?;
     let path = format!("/domains/{}", muster_proto::uri::encode(&name));
-    let domain = node.get(&path).ok()?.into_result().ok()?;
+    let domain: DomainDetails = node.get(&path).ok()?.read().ok()?;
 
-    let accounts = domain["accounts"]["used"].as_u64()?;
+    let accounts = domain.accounts.used?;
     Some(Amount::count(accounts, "accounts exist"))
 }
 

@@ -7,7 +7,7 @@ pub mod doctor;
 pub mod health;
 pub mod histories;
 pub mod member_events;
-mod node_settings;
+pub mod node_settings;
 mod queued_messages;
 pub mod requests;
 pub mod routes;

@@ -21,32 +21,33 @@ pub struct NodeSettings {
     settings: Vec<Setting>,
 }
 
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize, Deserialize, ToSchema)]
 #[allow(missing_docs)] // comments would enter the OpenAPI document
 pub struct ClusterSettings {
     /// The configuration file of each node.
     files: BTreeMap<String, String>,
-    settings: Vec<ClusterSetting>,
+    pub settings: Vec<ClusterSetting>,
 }
 
 /// A setting of the cluster.
-#[derive(Debug, PartialEq, Serialize, ToSchema)]
-struct ClusterSetting {
+#[derive(Debug, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct ClusterSetting {
     /// For example `node.weight`, or `listener.0.address` for the first listener.
-    key: String,
+    pub key: String,
     /// One entry if all nodes agree.
-    values: Vec<SettingValue>,
+    pub values: Vec<SettingValue>,
 }
 
 /// A value with the nodes that have it.
-#[derive(Debug, PartialEq, Serialize, ToSchema)]
-struct SettingValue {
+#[derive(Debug, PartialEq, Serialize, Deserialize, ToSchema)]
+#[allow(missing_docs)] // comments would enter the OpenAPI document
+pub struct SettingValue {
     /// As in the file; null: none.
-    value: Value,
-    source: Source,
+    pub value: Value,
+    pub source: Source,
     /// The line of the file at the first of the nodes, or the environment variable.
     place: Option<String>,
-    nodes: Vec<String>,
+    pub nodes: Vec<String>,
 }
 
 pub(crate) fn of_node(config: &Config) -> NodeSettings {

@@ -162,7 +162,7 @@ pub struct NodeTraffic {
     /// The seconds between two values.
     step: u64,
     /// The values of each metric, oldest first. Rates are per second.
-    series: BTreeMap<String, Vec<f64>>,
+    pub series: BTreeMap<String, Vec<f64>>,
 }
 
 /// Values that a node has sent to the other nodes.

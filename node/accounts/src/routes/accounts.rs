@@ -47,19 +47,19 @@ const TENANT_IMPORT_BYTES_MAX: usize = 1024 * 1024;
 const TENANT_IMPORT_LINES_MAX: usize = 10_000;
 
 /// A new account.
-#[derive(Deserialize, ToSchema)]
-pub(super) struct NewAccount {
+#[derive(Serialize, Deserialize, ToSchema)]
+pub struct NewAccount {
     /// The address.
-    jid: String,
+    pub jid: String,
     /// The password of a local account, in clear text.
-    password: Option<String>,
+    pub password: Option<String>,
     /// The system that checks the user's logins. Default: `local`.
     #[serde(default)]
-    source: SourceName,
+    pub source: SourceName,
     /// The claim `sub` that the user's tokens must have. By default the first login sets it.
-    subject: Option<String>,
+    pub subject: Option<String>,
     /// The home site. Default: the site that is asked.
-    site: Option<String>,
+    pub site: Option<String>,
 }
 
 /// The filter of a list of accounts.
@@ -155,22 +155,24 @@ impl AccountState {
     }
 }
 
-#[derive(Serialize, ToSchema)]
-pub(super) struct ImportResult {
+#[derive(Serialize, Deserialize, ToSchema)]
+#[allow(missing_docs)] // comments would enter the OpenAPI document
+pub struct ImportResult {
     /// The number of accounts in the text.
-    added: usize,
+    pub added: usize,
 }
 
 #[derive(Serialize, Deserialize, ToSchema)]
-pub(super) struct Account {
+#[allow(missing_docs)] // comments would enter the OpenAPI document
+pub struct Account {
     jid: String,
     /// The home site. Omitted if the cluster is no site.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     site: Option<String>,
-    enabled: bool,
+    pub enabled: bool,
     /// The system that manages the account: `ldap`, `oidc`, `jwt` or `http`. Null
     /// for a local account.
-    source: Option<String>,
+    pub source: Option<String>,
     /// Whether the user can log in, or why not.
     state: AccountState,
     /// Why an administrator has disabled the account. Omitted if there is no reason.

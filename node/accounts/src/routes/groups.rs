@@ -103,9 +103,10 @@ pub(super) struct GroupPage {
 }
 
 /// A page of members.
-#[derive(Serialize, ToSchema)]
-pub(super) struct MemberPage {
-    members: Vec<GroupMember>,
+#[derive(Serialize, Deserialize, ToSchema)]
+#[allow(missing_docs)] // comments would enter the OpenAPI document
+pub struct MemberPage {
+    pub members: Vec<GroupMember>,
     /// The value of `after` for the next page.
     next: Option<String>,
 }
@@ -131,10 +132,11 @@ pub struct MemberChange {
 }
 
 /// The result of a change of members.
-#[derive(Serialize, ToSchema)]
-pub(super) struct ChangedMembers {
-    added: usize,
-    removed: usize,
+#[derive(Serialize, Deserialize, ToSchema)]
+#[allow(missing_docs)] // comments would enter the OpenAPI document
+pub struct ChangedMembers {
+    pub added: usize,
+    pub removed: usize,
 }
 
 impl Search {

@@ -39,17 +39,18 @@ pub(super) struct LoginRequest {
     code: Option<String>,
 }
 
-#[derive(Serialize, ToSchema)]
-pub(super) struct Session {
+#[derive(Serialize, Deserialize, ToSchema)]
+#[allow(missing_docs)] // comments would enter the OpenAPI document
+pub struct Session {
     name: String,
     scopes: Vec<String>,
     /// Whether the caller may see the nodes and all domains.
     cluster: bool,
     /// The value of the header `x-csrf-token` for every change; null for tokens.
     csrf: Option<String>,
-    domains: Vec<String>,
+    pub domains: Vec<String>,
     /// The services that host rooms.
-    rooms: Vec<String>,
+    pub rooms: Vec<String>,
     /// The origins of other nodes.
     others: Vec<String>,
     /// Whether nodes can be killed and started here.

@@ -3,15 +3,17 @@
 
 use clap::Args;
 use jid::BareJid;
+use muster_accounts::routes::accounts::Account;
 use muster_base::escape;
 use muster_config::Config;
 use muster_identity::ldap;
 use muster_ldap::{Diagnosis, Directory, Settings, Step};
 use muster_proto::uri;
-use serde_json::{Value, json};
+use serde::Serialize;
+use serde_json::json;
 
 use crate::password::PasswordSource;
-use crate::remote::{Remote, Response};
+use crate::remote::{Remote, Response, parse};
 use crate::{ConfigFile, Failure, output, to_failure};
 
 #[derive(Args)]
@@ -61,21 +63,35 @@ pub(super) fn run(test: &LoginTest) -> Result<(), Failure> {
     if password.is_none() {
         say!("No password was checked. Add --password to enter one.");
     }
-    match steps.iter().filter(|step| step["ok"] == false).count() {
+    match steps.iter().filter(|step| !step.ok).count() {
         0 => Ok(()),
         count => Err(to_failure(format!("failed steps: {count}"))),
     }
 }
 
-/// Prints steps, and returns them as JSON.
-fn show(title: &str, steps: impl IntoIterator<Item = Step>) -> Vec<Value> {
+/// A step in the output of `--json`.
+#[derive(Serialize)]
+struct ShownStep {
+    subject: String,
+    step: &'static str,
+    ok: bool,
+    text: String,
+}
+
+/// Prints steps, and returns them for `--json`.
+fn show(title: &str, steps: impl IntoIterator<Item = Step>) -> Vec<ShownStep> {
     say!("{title}");
     let mut all = Vec::new();
     for Step { name, result } in steps {
         let is_ok = result.is_ok();
         let (label, text) = result.map_or_else(|why| ("FAILED", why), |found| ("ok", found));
         say!("  {label:6}  {name:15}  {}", escape::line(&text));
-        all.push(json!({ "subject": title, "step": name, "ok": is_ok, "text": text }));
+        all.push(ShownStep {
+            subject: title.to_owned(),
+            step: name,
+            ok: is_ok,
+            text,
+        });
     }
     all
 }
@@ -164,13 +180,14 @@ fn scram(server: &Diagnosis, settings: &Settings) -> Option<Step> {
 fn account(node: Option<&Remote>, address: &BareJid) -> Step {
     let answer = node.map(|node| node.get(&format!("/accounts/{}", uri::encode(address.as_str()))));
     let result = match answer {
-        Some(Ok(Response::Success(account))) if account["source"] != "ldap" => Err(
-            "a local account or one of another source has this name, so the directory is not asked; `muster user link --to ldap` moves the account",
-        ),
-        Some(Ok(Response::Success(account))) if account["enabled"] == false => {
-            Err("it is disabled")
-        }
-        Some(Ok(Response::Success(_))) => Ok("it belongs to the directory"),
+        Some(Ok(Response::Success(account))) => match parse::<Account>(&account) {
+            Ok(account) if account.source.as_deref() != Some("ldap") => Err(
+                "a local account or one of another source has this name, so the directory is not asked; `muster user link --to ldap` moves the account",
+            ),
+            Ok(account) if !account.enabled => Err("it is disabled"),
+            Ok(_) => Ok("it belongs to the directory"),
+            Err(_) => Ok("not checked, because the response of the node is invalid"),
+        },
         Some(Ok(Response::Error(404, _))) => Ok("the name is free for a user of the directory"),
         _ => Ok("not checked, because no node answers on this machine"),
     };

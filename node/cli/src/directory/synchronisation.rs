@@ -4,11 +4,12 @@ use std::time::Duration;
 
 use clap::Args;
 use muster_base::escape;
-use muster_directory::routes::directories::{AcceptedPass, DirectoryList};
+use muster_directory::routes::directories::{
+    AcceptedPass, DirectoryList, PassRequest, RemovalConfirmation,
+};
 use muster_directory::status::DirectoryStatus;
 use muster_proto::datetime::stamp;
 use muster_proto::machine::Timestamp;
-use serde::de::DeserializeOwned;
 use serde_json::json;
 
 use crate::remote::{Remote, Response};
@@ -27,10 +28,6 @@ pub(crate) struct Domains {
     file: ConfigFile,
 }
 
-fn parse<T: DeserializeOwned>(response: Response) -> Result<T, Failure> {
-    serde_json::from_value(response.into_result()?).map_err(to_failure)
-}
-
 fn path(domain: &str) -> String {
     format!(
         "/directories/{}",
@@ -43,8 +40,12 @@ impl Domains {
     fn read(&self) -> Result<(Remote, Vec<DirectoryStatus>), Failure> {
         let node = Remote::must_find(&self.file)?;
         let all = match &self.domain {
-            Some(domain) => vec![parse(node.get(&path(domain))?)?],
-            None => parse::<DirectoryList>(node.get("/directories")?)?.directories,
+            Some(domain) => vec![node.get(&path(domain))?.read()?],
+            None => {
+                node.get("/directories")?
+                    .read::<DirectoryList>()?
+                    .directories
+            }
         };
         if all.is_empty() {
             Err(to_failure(
@@ -59,7 +60,7 @@ impl Domains {
 pub(super) fn status(domains: &Domains) -> Result<(), Failure> {
     let (node, mut all) = domains.read()?;
     if let [only] = all.as_mut_slice() {
-        *only = parse(node.get(&path(&only.domain))?)?;
+        *only = node.get(&path(&only.domain))?.read()?;
     }
     conclude(&all)
 }
@@ -90,7 +91,9 @@ pub(super) fn confirm(domains: &Domains, id: Option<u32>) -> Result<(), Failure>
     output::confirm(&format!("Carry out the mass removal in {domain}: {hold}?"))?;
     node.post(
         &format!("{}/confirm", path(domain)),
-        &json!({ "id": id.unwrap_or(hold.id) }),
+        &RemovalConfirmation {
+            id: id.unwrap_or(hold.id),
+        },
     )?
     .into_result()?;
     say!("Confirmed for {domain}: {hold}. Their data stays.");
@@ -103,17 +106,17 @@ fn run_pass(node: &Remote, domain: &str, is_full: bool) -> Result<DirectoryStatu
     for _ in 0..ATTEMPTS_MAX {
         let accepted: AcceptedPass = match node.post(
             &format!("{}/sync", path(domain)),
-            &json!({ "full": is_full }),
+            &PassRequest { full: is_full },
         )? {
             Response::Error(503, _) => {
                 std::thread::sleep(POLL_INTERVAL);
                 continue;
             }
-            response => parse(response)?,
+            response => response.read()?,
         };
         loop {
             std::thread::sleep(POLL_INTERVAL);
-            let status: DirectoryStatus = parse(node.get(&path(domain))?)?;
+            let status: DirectoryStatus = node.get(&path(domain))?.read()?;
             if status.node.as_ref() != Some(&accepted.node) || status.requests < accepted.request {
                 break;
             }

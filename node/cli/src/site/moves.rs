@@ -4,11 +4,12 @@
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use muster_fleet::routes::moves::{AddressHome, NewMove};
 use muster_proto::uri;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::progress::{self, Amount, Progress};
-use crate::remote::Remote;
+use crate::remote::{Remote, Response, parse};
 use crate::{ConfigFile, Failure, output, to_failure};
 
 const INTERVAL: Duration = Duration::from_millis(250);
@@ -31,27 +32,35 @@ pub(crate) struct MoveArguments {
     file: ConfigFile,
 }
 
-fn describe(address: &str, status: &Value) -> String {
-    let text = |name: &str| status[name].as_str().unwrap_or_default();
-    match (text("step"), status["problem"].as_str()) {
-        ("", None) => format!("The home of {address} is {}.", text("home")),
-        ("", Some(_)) => format!(
-            "The home of {address} is {}, which cannot be reached now.",
-            text("home")
-        ),
-        (step, None) => format!(
-            "{step} for {}: {} records copied",
-            text("to"),
-            status["copied"]
-        ),
-        (step, Some(problem)) => format!("{step} for {}: waiting. {problem}", text("to")),
+/// The state of a move, and the response that `--json` prints.
+struct Status {
+    state: AddressHome,
+    json: Value,
+}
+
+impl Status {
+    fn read(response: Response) -> Result<Self, Failure> {
+        let json = response.into_result()?;
+        let state = parse(&json)?;
+        Ok(Self { state, json })
+    }
+}
+
+fn describe(address: &str, state: &AddressHome) -> String {
+    let AddressHome { home, copied, .. } = state;
+    let to = state.to.as_deref().unwrap_or_default();
+    match (&state.step, &state.problem) {
+        (None, None) => format!("The home of {address} is {home}."),
+        (None, Some(_)) => format!("The home of {address} is {home}, which cannot be reached now."),
+        (Some(step), None) => format!("{step} for {to}: {copied} records copied"),
+        (Some(step), Some(problem)) => format!("{step} for {to}: waiting. {problem}"),
     }
 }
 
 /// Fails for a status from the local registry. Only the home knows whether a move has ended.
-fn require_home(status: Value) -> Result<Value, Failure> {
-    if let (true, Some(problem)) = (status["to"].is_null(), status["problem"].as_str()) {
-        return Err(to_failure(problem.to_owned()));
+fn require_home(status: Status) -> Result<Status, Failure> {
+    if let (None, Some(problem)) = (&status.state.to, &status.state.problem) {
+        return Err(to_failure(problem));
     }
     Ok(status)
 }
@@ -68,28 +77,27 @@ pub(super) fn run(arguments: MoveArguments) -> Result<(), Failure> {
     let path = format!("/sites/moves/{}", uri::encode(&address));
     let mut status = match &site {
         _ if cancel => remote.delete(&path),
-        Some(site) => remote.post(&path, &json!({ "site": site })),
+        Some(site) => remote.post(&path, &NewMove { site: site.clone() }),
         None => remote.get(&path),
-    }?
-    .into_result()?;
+    }
+    .and_then(Status::read)?;
     let mut shown = String::new();
     let mut answered_at = Instant::now();
     let _progress = Progress::start("moving");
     loop {
-        let copied = status["copied"].as_u64().unwrap_or(0);
-        progress::set("moving", Amount::count(copied, "records"));
-        let line = describe(&address, &status);
+        progress::set("moving", Amount::count(status.state.copied, "records"));
+        let line = describe(&address, &status.state);
         if line != shown {
             say!("{line}");
             shown = line;
         }
         if no_wait || site.is_none() && !cancel {
-            output::json(&status);
+            output::json(&status.json);
             return Ok(());
         }
-        if status["to"].is_null() {
-            output::json(&status);
-            return match site.filter(|site| !cancel && status["home"] != **site) {
+        if status.state.to.is_none() {
+            output::json(&status.json);
+            return match site.filter(|site| !cancel && status.state.home != *site) {
                 Some(site) => Err(to_failure(format!(
                     "the move to {site} was cancelled: see the log of the home"
                 ))),
@@ -99,7 +107,7 @@ pub(super) fn run(arguments: MoveArguments) -> Result<(), Failure> {
         std::thread::sleep(INTERVAL);
         match remote
             .get(&path)
-            .and_then(|response| response.into_result())
+            .and_then(Status::read)
             .and_then(require_home)
         {
             Ok(new) => (status, answered_at) = (new, Instant::now()),

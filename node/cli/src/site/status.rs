@@ -17,10 +17,7 @@ const COLUMNS: [&str; 10] = [
     "ADDRESSES",
 ];
 
-pub(crate) fn print_status(answer: &serde_json::Value) {
-    let Ok(status) = serde_json::from_value::<SitesStatus>(answer.clone()) else {
-        return say!("{answer:#}");
-    };
+pub(crate) fn print_status(status: SitesStatus) {
     if status.me.is_none() {
         say!(
             "This cluster is no site. `muster site init` makes it the first one, and `muster site join` a further one."

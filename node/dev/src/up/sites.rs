@@ -8,6 +8,7 @@ use anyhow::{Result, anyhow, bail};
 use muster_demo::network::{self, Layout, Link, Network};
 use muster_demo::processes::{DEMO_USERS, NETWORK_COMMAND};
 use muster_demo::shell;
+use serde::Deserialize;
 
 use super::files::write_public;
 use super::nodes::Nodes;
@@ -92,7 +93,7 @@ pub(super) fn join(server: &dyn Server, plans: &[Plan]) -> Result<()> {
         .filter(|plan| !plan.dir.join(JOINED_FILE).exists())
     {
         // An earlier start may have ended before it wrote the file.
-        if status(server, plan)?["me"].is_null() {
+        if status(server, plan)?.me.is_none() {
             let addresses = plan
                 .nodes
                 .iter()
@@ -138,10 +139,32 @@ fn run(plan: &Plan, arguments: &[String]) -> Result<String> {
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
-fn status(server: &dyn Server, plan: &Plan) -> Result<serde_json::Value> {
-    plan.first()
-        .call(server, "GET", "/sites", None)?
-        .map_err(|(_, why)| anyhow!(why))
+/// The members of the response to `GET /sites` that `muster up` needs.
+#[derive(Deserialize)]
+struct SitesStatus {
+    /// The name of the site, if the cluster is one.
+    me: Option<String>,
+    sites: Vec<SiteStatus>,
+}
+
+#[derive(Deserialize)]
+struct SiteStatus {
+    name: String,
+    link: Option<String>,
+    round_trip_ms: Option<f64>,
+    reason: Option<String>,
+}
+
+impl SiteStatus {
+    fn is_measured(&self) -> bool {
+        self.link.as_deref() == Some("up") && self.round_trip_ms.is_some()
+    }
+}
+
+fn status(server: &dyn Server, plan: &Plan) -> Result<SitesStatus> {
+    let response = plan.first().call(server, "GET", "/sites", None)?;
+    let status = response.map_err(|(_, why)| anyhow!(why))?;
+    Ok(serde_json::from_value(status)?)
 }
 
 /// Waits until the synchronisation with the directory has created romeo and juliet at their homes.
@@ -178,18 +201,14 @@ pub(super) async fn wait_for_links(
         let name = format!("{}{other}", network::SITE_PREFIX);
         loop {
             let status = status(server, plan)?;
-            let link = status["sites"]
-                .as_array()
-                .into_iter()
-                .flatten()
-                .find(|site| site["name"] == *name);
-            if link.is_some_and(|link| link["link"] == "up" && link["round_trip_ms"].is_number()) {
+            let site = status.sites.iter().find(|site| site.name == name);
+            if site.is_some_and(SiteStatus::is_measured) {
                 break;
             }
             nodes.check()?;
             if Instant::now() > deadline {
-                let why = link
-                    .and_then(|link| link["reason"].as_str())
+                let why = site
+                    .and_then(|site| site.reason.as_deref())
                     .unwrap_or("no answer");
                 let log = plan.first().directory.join("log");
                 bail!(

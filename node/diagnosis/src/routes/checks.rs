@@ -7,16 +7,17 @@ use jid::BareJid;
 use muster_api::error::ApiError;
 use muster_api::state::Shared;
 use muster_api::{ApiResult, system};
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::doctor::{self, Doctor, Report};
 
-#[derive(Default, Deserialize, ToSchema)]
+#[derive(Default, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
-pub(super) struct CheckOptions {
+#[allow(missing_docs)] // comments would enter the OpenAPI document
+pub struct CheckOptions {
     /// The domain of another server, which is pinged by federation.
-    remote: Option<String>,
+    pub remote: Option<String>,
 }
 
 pub(super) async fn show(shared: Data<Shared>, doctor: Data<Doctor>) -> ApiResult<Report> {

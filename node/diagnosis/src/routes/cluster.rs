@@ -44,18 +44,19 @@ pub(super) struct Ring {
     preference: Vec<String>,
 }
 
-#[derive(Serialize, ToSchema)]
-pub(super) struct Cluster {
+#[derive(Serialize, Deserialize, ToSchema)]
+#[allow(missing_docs)] // comments would enter the OpenAPI document
+pub struct Cluster {
     epoch: u64,
-    seen_by: String,
+    pub seen_by: String,
     /// Whether the store answers.
     store: bool,
     slots_moving: usize,
-    nodes: Vec<Node>,
+    pub nodes: Vec<Node>,
     ring: SlotSample,
 }
 
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize, Deserialize, ToSchema)]
 struct SlotSample {
     epoch: u64,
     nodes: Vec<String>,
@@ -64,9 +65,10 @@ struct SlotSample {
     backups: Vec<Option<usize>>,
 }
 
-#[derive(Serialize, ToSchema)]
-struct Node {
-    name: String,
+#[derive(Serialize, Deserialize, ToSchema)]
+#[allow(missing_docs)] // comments would enter the OpenAPI document
+pub struct Node {
+    pub name: String,
     #[serde(with = "NodeState")]
     #[schema(value_type = NodeState)]
     state: State,
@@ -88,11 +90,11 @@ struct Node {
     sessions: u64,
     rooms: u64,
     /// The number of account slots that it owns.
-    slots: u16,
+    pub slots: u16,
     backups: u16,
 }
 
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize, Deserialize, ToSchema)]
 #[serde(remote = "State", rename_all = "lowercase")]
 enum NodeState {
     Joining,
@@ -101,7 +103,7 @@ enum NodeState {
     Down,
 }
 
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize, Deserialize, ToSchema)]
 #[serde(remote = "LinkStatus", rename_all = "lowercase")]
 enum LinkState {
     Own,
@@ -115,10 +117,11 @@ pub(super) struct EventList {
     events: Vec<Event>,
 }
 
-#[derive(Serialize, ToSchema)]
-pub(super) struct ClusterTraffic {
+#[derive(Serialize, Deserialize, ToSchema)]
+#[allow(missing_docs)] // comments would enter the OpenAPI document
+pub struct ClusterTraffic {
     #[schema(schema_with = by_node::<NodeTraffic>)]
-    nodes: BTreeMap<String, Option<NodeTraffic>>,
+    pub nodes: BTreeMap<String, Option<NodeTraffic>>,
     /// The values that `nodes` lacks: those from before a restart, and those of nodes that have
     /// ended or do not answer.
     earlier: Vec<TrafficCopy>,
@@ -126,9 +129,10 @@ pub(super) struct ClusterTraffic {
     until: u64,
 }
 
-#[derive(Serialize, ToSchema)]
-pub(super) struct ClusterHealth {
-    warnings: Vec<Finding>,
+#[derive(Serialize, Deserialize, ToSchema)]
+#[allow(missing_docs)] // comments would enter the OpenAPI document
+pub struct ClusterHealth {
+    pub warnings: Vec<Finding>,
     #[schema(schema_with = by_node::<NodeHealth>)]
     nodes: BTreeMap<String, Option<NodeHealth>>,
 }

@@ -24,13 +24,13 @@ const SECONDS: u64 = 600;
 const SECONDS_MAX: u64 = 3_600;
 
 /// A new trace.
-#[derive(Deserialize, ToSchema)]
+#[derive(Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub(super) struct NewTrace {
+pub struct NewTrace {
     /// An account, a room, a component, another server, or a user of these two.
-    jid: String,
+    pub jid: String,
     /// The duration: 600 by default, at most 3600.
-    seconds: Option<u64>,
+    pub seconds: Option<u64>,
 }
 
 #[derive(Serialize, ToSchema)]

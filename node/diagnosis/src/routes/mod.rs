@@ -1,13 +1,13 @@
 //! The routes of the API for the state of the cluster.
 
-mod checks;
-mod cluster;
+pub mod checks;
+pub mod cluster;
 mod connections;
-mod diagnostics;
+pub mod diagnostics;
 mod history;
 mod limited_addresses;
 mod support_bundle;
-mod top;
+pub mod top;
 
 use muster_api::permission::{NODES, READ, by_handler, by_path};
 use muster_api::{Operation, operations};

@@ -39,51 +39,52 @@ pub(super) struct TopQuery {
 
 /// The largest causes of work in the last minutes. The administrators and tokens of a domain
 /// see only its names.
-#[derive(Serialize, ToSchema)]
-pub(super) struct Top {
+#[derive(Serialize, Deserialize, ToSchema)]
+pub struct Top {
     /// The longest period that a node has counted, in seconds.
-    seconds: u64,
+    pub seconds: u64,
     /// The stanzas that the clients of each account have sent, at the nodes of their connections.
-    accounts: TopList,
+    pub accounts: TopList,
     /// The deliveries of each room, at the node that runs it. A message to 100
     /// occupants counts 100 times.
-    rooms: TopList,
+    pub rooms: TopList,
     /// The stanzas that the clients of each hosted domain, each component and each
     /// other server have sent.
-    domains: TopList,
+    pub domains: TopList,
     /// The same stanzas by IP address, or by IPv6 network of 64 bits. Null without rights in
     /// the whole cluster.
-    addresses: Option<TopList>,
+    pub addresses: Option<TopList>,
     /// The nodes that have not answered, or have ended within the period. Their counts are missing.
     unanswered: Vec<String>,
     /// The nodes that have started again within the period, each with the seconds that it has
     /// counted since. Their earlier counts are missing.
-    restarted: BTreeMap<String, u64>,
+    pub restarted: BTreeMap<String, u64>,
 }
 
 /// The names with the highest counts.
-#[derive(Serialize, ToSchema)]
-struct TopList {
+#[derive(Serialize, Deserialize, ToSchema)]
+pub struct TopList {
     /// The unit of the counts: `stanzas` or `deliveries`.
-    unit: &'static str,
+    pub unit: String,
     /// The highest count first.
-    entries: Vec<TopEntry>,
+    pub entries: Vec<TopEntry>,
     /// The most by which any count is too low. No count is too high. A name with a smaller true
     /// count can be missing.
-    error_max: u64,
+    pub error_max: u64,
     /// The exact sum for all names. Null without rights in the whole cluster.
     total: Option<u64>,
 }
 
-#[derive(Default, Serialize, ToSchema)]
-struct TopEntry {
-    name: String,
+#[derive(Default, Serialize, Deserialize, ToSchema)]
+#[allow(missing_docs)] // comments would enter the OpenAPI document
+pub struct TopEntry {
+    pub name: String,
     /// The count in the whole period.
-    count: u64,
+    pub count: u64,
     /// The average count in a second.
-    per_second: f64,
+    pub per_second: f64,
     /// The count at each node that reports the name.
-    nodes: BTreeMap<String, u64>,
+    pub nodes: BTreeMap<String, u64>,
 }
 
 /// Merges the answers of the nodes for one caller.
@@ -120,7 +121,7 @@ impl Merge<'_> {
         entries.sort_by_key(|entry| Reverse(entry.count));
         entries.truncate(self.limit);
         TopList {
-            unit,
+            unit: unit.to_owned(),
             entries,
             error_max,
             total: self.sees_all.then_some(total),

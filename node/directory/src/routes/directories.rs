@@ -18,18 +18,20 @@ pub struct DirectoryList {
     pub directories: Vec<DirectoryStatus>,
 }
 
-#[derive(Default, Deserialize, ToSchema)]
+#[derive(Default, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
-pub(super) struct PassRequest {
+#[allow(missing_docs)] // comments would enter the OpenAPI document
+pub struct PassRequest {
     /// Whether the pass also reads the profiles and compares the groups of unchanged entries.
-    full: bool,
+    pub full: bool,
 }
 
-#[derive(Deserialize, ToSchema)]
+#[derive(Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub(super) struct RemovalConfirmation {
+#[allow(missing_docs)] // comments would enter the OpenAPI document
+pub struct RemovalConfirmation {
     /// The `id` of the mass removal in the report.
-    id: u32,
+    pub id: u32,
 }
 
 #[derive(Serialize, Deserialize, ToSchema)]

@@ -1,7 +1,7 @@
 //! The routes of the API for nodes, their credentials and sites.
 
 mod credentials;
-mod moves;
+pub mod moves;
 mod network;
 mod nodes;
 mod processes;

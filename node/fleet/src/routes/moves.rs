@@ -14,26 +14,28 @@ use muster_sites::HasSite;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-#[derive(Deserialize, ToSchema)]
+#[derive(Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub(super) struct NewMove {
+#[allow(missing_docs)] // comments would enter the OpenAPI document
+pub struct NewMove {
     /// The name of the new home.
-    site: String,
+    pub site: String,
 }
 
-#[derive(Serialize, ToSchema)]
-pub(super) struct AddressHome {
+#[derive(Serialize, Deserialize, ToSchema)]
+#[allow(missing_docs)] // comments would enter the OpenAPI document
+pub struct AddressHome {
     /// The site that has the address now.
-    home: String,
+    pub home: String,
     /// The site that has it after the move. Null: no move is in progress.
-    to: Option<String>,
+    pub to: Option<String>,
     /// draining, stopping, saving, copying, cleaning, cancelling or releasing.
-    step: Option<String>,
+    pub step: Option<String>,
     /// The number of messages and other records that the new home has confirmed.
-    copied: u64,
+    pub copied: u64,
     /// Why the step has failed. It is repeated. Without a step: the home cannot be reached, so the
     /// answer is from the local registry.
-    problem: Option<String>,
+    pub problem: Option<String>,
 }
 
 fn parse(system: &System, address: &str) -> Result<BareJid, ApiError> {

@@ -1,6 +1,6 @@
 //! The routes of the API for rooms.
 
-mod room_admin;
+pub mod room_admin;
 pub mod rooms;
 
 use muster_api::permission::{by_handler, by_path};

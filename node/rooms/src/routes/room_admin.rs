@@ -27,27 +27,30 @@ use super::rooms::{Room, room};
 const PERSISTENT: &str = "muc#roomconfig_persistentroom";
 
 /// The configuration form of a room (XEP-0045 §10.2).
-#[derive(Serialize, ToSchema)]
-pub(super) struct RoomConfiguration {
-    fields: Vec<FormField>,
+#[derive(Serialize, Deserialize, ToSchema)]
+#[allow(missing_docs)] // comments would enter the OpenAPI document
+pub struct RoomConfiguration {
+    pub fields: Vec<FormField>,
 }
 
-#[derive(Serialize, ToSchema)]
-struct FormField {
+#[derive(Serialize, Deserialize, ToSchema)]
+#[allow(missing_docs)] // comments would enter the OpenAPI document
+pub struct FormField {
     /// Such as `muc#roomconfig_roomname`.
-    name: String,
+    pub name: String,
     /// The type of the field in XEP-0004, such as `boolean` or `list-single`.
     kind: String,
-    label: String,
+    pub label: String,
     /// A boolean is `1` or `0`. Empty for a password.
-    values: Vec<String>,
+    pub values: Vec<String>,
     /// The possible values of a list.
-    options: Vec<FormOption>,
+    pub options: Vec<FormOption>,
 }
 
-#[derive(Serialize, ToSchema)]
-struct FormOption {
-    value: String,
+#[derive(Serialize, Deserialize, ToSchema)]
+#[allow(missing_docs)] // comments would enter the OpenAPI document
+pub struct FormOption {
+    pub value: String,
     label: String,
 }
 

@@ -3,10 +3,10 @@
 mod billing;
 pub mod domains;
 pub mod lockout;
-mod revisions;
+pub mod revisions;
 pub mod rules;
 pub mod settings;
-mod usage;
+pub mod usage;
 
 use muster_api::permission::{ALL, DOMAINS, READ, by_handler};
 use muster_api::{Operation, operations};

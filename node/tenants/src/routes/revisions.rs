@@ -13,7 +13,7 @@ use muster_tenant_state::domains::WITH_SECRETS;
 use muster_tenant_state::settings::{
     Edit, Editor, SettingChange, SettingsError, SettingsOutcome, check_holders,
 };
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
 use super::{domains, rules, settings};
@@ -26,12 +26,13 @@ pub(super) struct HistoryOwner {
     domain: Option<String>,
 }
 
-#[derive(Deserialize, ToSchema)]
+#[derive(Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Undo {
+#[allow(missing_docs)] // comments would enter the OpenAPI document
+pub struct Undo {
     /// The revision to revert. Default: the last one that is not undone. Without `domain`, the
     /// default skips those of tenants and of joins.
-    revision: Option<u64>,
+    pub revision: Option<u64>,
 }
 
 impl HistoryOwner {

@@ -87,7 +87,8 @@ enum RuleKind {
 /// The effect of a rule.
 #[derive(Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
-enum RuleAction {
+#[allow(missing_docs)] // comments would enter the OpenAPI document
+pub enum RuleAction {
     Pass,
     Refuse,
     Drop,
@@ -136,22 +137,24 @@ pub(super) struct Question {
 }
 
 /// A decision with its reasons.
-#[derive(Serialize, ToSchema)]
-pub(super) struct RuleExplanation {
-    action: RuleAction,
+#[derive(Serialize, Deserialize, ToSchema)]
+#[allow(missing_docs)] // comments would enter the OpenAPI document
+pub struct RuleExplanation {
+    pub action: RuleAction,
     /// The matching rules in their order, from the lists that the caller may read.
-    matches: Vec<RuleMatch>,
+    pub matches: Vec<RuleMatch>,
 }
 
 /// A rule that matches.
-#[derive(Serialize, ToSchema)]
-struct RuleMatch {
+#[derive(Serialize, Deserialize, ToSchema)]
+#[allow(missing_docs)] // comments would enter the OpenAPI document
+pub struct RuleMatch {
     /// The domain, or `*` for the cluster.
-    list: String,
-    name: String,
-    action: RuleAction,
+    pub list: String,
+    pub name: String,
+    pub action: RuleAction,
     /// Whether the rule decides for its list.
-    decides: bool,
+    pub decides: bool,
 }
 
 /// Converts between a type of the API and the type of [`rules`] with the same JSON.

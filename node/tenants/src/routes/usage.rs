@@ -36,19 +36,19 @@ pub(super) struct UsageQuery {
 }
 
 /// A page of the usage of a month. Each node adds its counts once a minute.
-#[derive(Serialize, ToSchema)]
-pub(super) struct UsagePage {
+#[derive(Serialize, Deserialize, ToSchema)]
+pub struct UsagePage {
     /// The month in UTC.
     month: String,
     /// One row for each domain that has a record in this month.
-    domains: Vec<UsageRow>,
+    pub domains: Vec<UsageRow>,
     /// The value of `after` for the next page.
     next: Option<String>,
     /// All months that have records, oldest first.
     months: Vec<String>,
     /// The other sites. Each has its own rows, which the parameter `site` selects. Omitted
     /// if there are none.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     other_sites: Vec<String>,
 }
 

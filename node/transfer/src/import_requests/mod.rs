@@ -100,22 +100,22 @@ pub struct ImportRequest {
     /// A random text that tells this request from later ones.
     id: String,
     /// The work that was requested.
-    work: ImportWork,
+    pub work: ImportWork,
     /// The administrator or the token that has sent the request.
-    who: String,
+    pub who: String,
     /// The time of the request, in milliseconds since 1970.
     at: u64,
     /// The state of the work.
-    state: ImportRequestState,
+    pub state: ImportRequestState,
     /// The node of the last run. Null before the first run.
-    node: Option<String>,
+    pub node: Option<String>,
     /// The number of runs. It rises when a node continues the work of another one.
     runs: u32,
     /// The text that the command has printed, once it has ended. The middle of a text above
     /// 32 KiB is left out.
-    report: String,
+    pub report: String,
     /// The reason of a failure. Null in all other states.
-    error: Option<String>,
+    pub error: Option<String>,
 }
 
 impl ImportKind {

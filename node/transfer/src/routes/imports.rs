@@ -32,10 +32,11 @@ pub(super) struct ImportSourceList {
     sources: Vec<ImportSource>,
 }
 
-#[derive(Serialize, ToSchema)]
-pub(super) struct LatestImportRequest {
+#[derive(Serialize, Deserialize, ToSchema)]
+#[allow(missing_docs)] // comments would enter the OpenAPI document
+pub struct LatestImportRequest {
     /// Null if there was no request, or its result was dismissed.
-    request: Option<ImportRequest>,
+    pub request: Option<ImportRequest>,
 }
 
 #[derive(Deserialize, ToSchema)]

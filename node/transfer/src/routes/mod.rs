@@ -1,7 +1,7 @@
 //! The routes of the API for imports, restores and backups.
 
 mod backups;
-mod imports;
+pub mod imports;
 
 use muster_api::permission::{ALL, NODES, READ, by_handler};
 use muster_api::{Operation, operations};

@@ -17,13 +17,14 @@ pub struct CertificateList {
     pub certificates: Vec<DomainCertificate>,
 }
 
-#[derive(Default, Deserialize, ToSchema)]
+#[derive(Default, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
-pub(super) struct Renewal {
+#[allow(missing_docs)] // comments would enter the OpenAPI document
+pub struct Renewal {
     /// Default: all domains of the configuration file that use ACME.
-    domain: Option<String>,
+    pub domain: Option<String>,
     /// Whether a certificate that is complete and not due is replaced, too.
-    force: bool,
+    pub force: bool,
 }
 
 #[derive(Serialize, Deserialize, ToSchema)]
