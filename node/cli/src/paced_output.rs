@@ -1,4 +1,11 @@
 //! Slows down a command that works beside a running cluster, while the users of that cluster wait.
+//!
+//! A backup has two sources for the delay of users, because neither reaches a node everywhere.
+//! `/status` needs the token of a local node, which a job in Kubernetes lacks. The metrics need no
+//! token, but an operator can turn them off.
+//!
+//! An import asks through the store. A backup does not, because it also runs on a store that takes
+//! no writes. The store also has only one field for the answer, which a concurrent import needs.
 
 use std::io::{self, Write};
 use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
@@ -7,6 +14,7 @@ use std::time::{Duration, Instant};
 use muster_actors::pause_after;
 use muster_base::http_client::{HttpClient, Limits};
 use muster_config::{Config, Kind, ListenerTls, Service};
+use serde::Deserialize;
 
 use super::remote::Remote;
 
@@ -58,10 +66,13 @@ fn users_delay(config: &Config) -> impl FnMut() -> Duration {
 }
 
 fn delay_in_status(node: &Remote) -> Option<Duration> {
-    let status = node.get("/status").ok()?.into_result().ok()?;
-    status["users_delay_millis"]
-        .as_u64()
-        .map(Duration::from_millis)
+    #[derive(Deserialize)]
+    struct Status {
+        users_delay_millis: u64,
+    }
+
+    let status: Status = node.get("/status").ok()?.read().ok()?;
+    Some(Duration::from_millis(status.users_delay_millis))
 }
 
 /// The listener for metrics of a running seed node, which has the same port as in this

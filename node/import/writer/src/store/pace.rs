@@ -1,5 +1,8 @@
 //! Slows the command down while users wait. The command asks for their delay through the store,
 //! and any node answers.
+//!
+//! The command can run on a machine that reaches only the store. A backup asks a node directly, and
+//! `node/cli/src/paced_output.rs` says why.
 
 use std::cell::Cell;
 use std::time::Duration;
