@@ -89,8 +89,9 @@ pub(super) struct Import {
     file: ConfigFile,
 }
 
-pub(super) fn parse_address(text: &str) -> Result<BareJid, String> {
-    BareJid::new(muster_config::addresses::one(text)?.as_str()).map_err(|error| error.to_string())
+pub(super) fn parse_address(text: &str) -> Result<BareJid, Failure> {
+    let address = muster_config::addresses::one(text).map_err(to_failure)?;
+    BareJid::new(address.as_str()).map_err(to_failure)
 }
 
 impl From<ImportError> for Failure {
@@ -410,11 +411,12 @@ pub(super) struct Mechanisms {
     file: ConfigFile,
 }
 
-fn parse_mechanism(name: &str) -> Result<Hash, String> {
+fn parse_mechanism(name: &str) -> Result<Hash, Failure> {
     let hash = Hash::ALL
         .into_iter()
         .find(|hash| mechanisms::name(*hash).eq_ignore_ascii_case(name));
-    hash.ok_or_else(|| format!("choose from {}", Hash::ALL.map(mechanisms::name).join(", ")))
+    let names = Hash::ALL.map(mechanisms::name).join(", ");
+    hash.ok_or_else(|| to_failure(format!("choose from {names}")))
 }
 
 impl Mechanisms {
