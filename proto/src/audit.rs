@@ -1,9 +1,6 @@
 //! The audit log. Each line names the credential that has caused it, and the site from
 //! which the request came.
 
-use crate::registries::Registries;
-use crate::site::SiteId;
-
 /// The credential of a client that has all rights of its account.
 pub const MAIN_LOGIN: &str = "main login";
 /// The credential of work that the server does without a request.
@@ -13,22 +10,11 @@ pub const SITE_CERTIFICATE: &str = "site certificate";
 
 /// Writes a line of the audit log: `audit!(options, site, credential, fields…, "message")`.
 ///
-/// `site` is a [`SiteId`], or `None` for this site. `credential` is a text without a secret.
+/// `site` is a [`SiteId`](crate::site::SiteId), or `None` for this site. `credential` is a text
+/// without a secret.
 #[macro_export]
 macro_rules! audit {
     ($options:expr, $site:expr, $credential:expr, $($line:tt)+) => {
         ::tracing::info!(target: "muster::audit", credential = $credential, site = $options.site_name($site), $($line)+)
     };
-}
-
-impl Registries {
-    /// The name of a site, or of this site for `None`. A cluster without sites
-    /// has the name `local`.
-    pub fn site_name(&self, site: impl Into<Option<SiteId>>) -> String {
-        let table = self.sites.table();
-        table
-            .as_ref()
-            .map_or("local", |table| table.name(site.into().unwrap_or(table.me)))
-            .to_owned()
-    }
 }

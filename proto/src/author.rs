@@ -20,7 +20,7 @@ use minidom::Element;
 
 use crate::accounts::references::is_local;
 use crate::archive::attribute;
-use crate::classify::foreign_authors;
+use crate::foreign_authors;
 use crate::ns;
 use crate::registries::Registries;
 use crate::stanza::{Facts, Stanza};

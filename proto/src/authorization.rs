@@ -1,12 +1,13 @@
 //! Administrative rights. [`Options::allows`] decides for the HTTP API, the dashboard, ad-hoc
 //! commands, rooms and publish-subscribe.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use jid::{BareJid, Jid};
 
 use crate::domains::DomainRef;
-use crate::groups::Role;
+use crate::groups::{Group, GroupId, Role};
+pub use crate::options::ClusterRoles;
 use crate::options::{Access, Domain, Options, Rights};
 use crate::sasl::device_passwords;
 use crate::site::SiteId;
@@ -148,19 +149,6 @@ pub enum Target<'a> {
     Domain(&'a str),
     /// An account, a room or a domain. The address need not exist.
     Address(&'a BareJid),
-}
-
-/// Accounts with rights in the whole cluster.
-#[derive(Clone, Debug, Default)]
-pub struct ClusterRoles {
-    /// Administrators of the nodes and of all domains.
-    pub admins: Vec<BareJid>,
-    /// Accounts that have only [`Scope::Read`].
-    pub viewers: Vec<BareJid>,
-    /// Whether a password alone gives no administrative rights, in any domain.
-    pub totp_required: bool,
-    /// The account with which an API token ends, by the name of the token.
-    pub token_owners: BTreeMap<String, BareJid>,
 }
 
 impl Access {
@@ -470,5 +458,43 @@ impl Options {
                 .is_admin(&domain.name, account.as_str())
             || (account.domain().as_str() == domain.name
                 && self.groups.has_role(account, Role::DomainAdmin))
+    }
+
+    /// Whether a principal may create, change or remove a group with these settings, change its
+    /// members, or invite users to it.
+    ///
+    /// The principal must have everything that the group grants. For a change of settings, ask for
+    /// the old and the new ones.
+    pub fn may_change_group(&self, principal: Principal<'_>, id: &GroupId, group: &Group) -> bool {
+        let has_all = |target| {
+            let is_needed =
+                |scope: &Scope| scope.is_for_domain_admins() || matches!(target, Target::Cluster);
+            Scope::ALL
+                .into_iter()
+                .filter(is_needed)
+                .all(|scope| self.allows(principal, scope, target))
+        };
+        let has_role = match group.role {
+            None => true,
+            Some(Role::DomainAdmin | Role::DomainHelpdesk) => has_all(Target::Domain(&id.domain)),
+            Some(Role::Viewer | Role::ClusterAdmin | Role::ClusterHelpdesk) => {
+                has_all(Target::Cluster)
+            }
+        };
+        has_role
+            && self.allows(principal, Scope::Accounts, Target::Domain(&id.domain))
+            && group
+                .rooms
+                .iter()
+                .all(|room| self.may_grant_room(principal, room))
+    }
+
+    /// Whether a principal may let a group grant the membership of this room.
+    pub fn may_grant_room(&self, principal: Principal<'_>, room: &BareJid) -> bool {
+        self.allows(
+            principal,
+            Scope::Rooms,
+            Target::Domain(room.domain().as_str()),
+        )
     }
 }

@@ -9,13 +9,9 @@ use std::sync::Arc;
 
 use arc_swap::{ArcSwap, Guard};
 use foldhash::fast::FixedState;
-use jid::{BareJid, Jid};
+use jid::BareJid;
 use serde::{Deserialize, Serialize};
 
-use crate::accounts::SuspensionReason;
-use crate::options::{Domain, HostKind};
-use crate::registries::Registries;
-use crate::stanza::{Condition, Kind, PresenceType, Stanza, StanzaError};
 use crate::store::{CLUSTER, table};
 
 table! {
@@ -47,6 +43,102 @@ pub fn changed_names<'a>(
             .map(|(name, _)| name)
             .collect(),
     )
+}
+
+/// A domain (virtual host).
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Domain {
+    /// Its name.
+    pub name: String,
+    /// The domain of its rooms, `conference.<name>` by default.
+    pub conference: String,
+    /// Its publish-subscribe service, `pubsub.<name>` by default.
+    pub pubsub: String,
+    /// The address of its file service, `upload.<name>` by default. Empty if there is none.
+    pub upload: String,
+    /// Accounts that may administer it (XEP-0133).
+    pub admins: Vec<BareJid>,
+    /// Whether clients may log in without an account (SASL ANONYMOUS).
+    pub anonymous: bool,
+    /// Whether SASL ANONYMOUS is the only mechanism.
+    pub anonymous_only: bool,
+    /// Whether clients without an account may exchange stanzas with other servers (XEP-0175 §3).
+    pub anonymous_federation: bool,
+    /// The users who may create rooms (XEP-0045 §10.1.1).
+    pub room_creators: RoomCreators,
+    /// Whether clients may register an account (XEP-0077).
+    pub registration: bool,
+    /// The minimum length of a password that a user chooses, in characters.
+    pub password_chars_min: usize,
+    /// Replaces [`Options::archive_days_max`](crate::options::Options::archive_days_max) for its
+    /// accounts and rooms.
+    pub archive_days_max: Option<u64>,
+    /// Whether users can search for other users by their vCards (XEP-0055).
+    pub search: bool,
+    /// The users who may invite others to register an account (XEP-0401).
+    pub invitations: Inviters,
+    /// The public URL of the domain's HTTP listeners, such as `https://chat.example.org`.
+    /// Empty if there is none.
+    pub web_url: String,
+    /// The contact addresses of the operators (XEP-0157): a purpose such as `abuse`, and URIs.
+    pub contacts: Vec<(String, Vec<String>)>,
+    /// The abilities of the provider of its accounts. The node sets them when it starts.
+    pub provider: crate::sasl::Capabilities,
+    /// The host names at which browsers load its pages, in ASCII.
+    pub web_hosts: Vec<String>,
+    /// The title of its web chat. Empty if it has none.
+    pub title: String,
+    /// The resources that it may use.
+    pub quota: Quota,
+    /// The services to which it sends push notifications without an app server.
+    pub push: Vec<Arc<crate::push_provider::Provider>>,
+    /// Whether it serves its users.
+    pub state: DomainState,
+    /// Why an administrator has suspended it. Only its authenticated users learn this.
+    pub reason: Option<crate::suspension::SuspensionReason>,
+    /// Whether this node reads its groups, in order to end its suspension.
+    pub is_resuming: bool,
+    /// Whether it was added at run time. Otherwise it is in the configuration file.
+    pub is_stored: bool,
+}
+
+/// The users who may invite others to register an account.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Inviters {
+    /// No user.
+    #[default]
+    Nobody,
+    /// Administrators of the domain.
+    Admins,
+    /// All users.
+    Users,
+}
+
+/// The users who may create rooms.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum RoomCreators {
+    /// Users with an account in a hosted domain.
+    #[default]
+    Accounts,
+    /// These users, and external components.
+    Components,
+    /// Also anonymous users and users of other servers.
+    Anyone,
+}
+
+/// The kind of a hosted name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum HostKind {
+    /// A domain with accounts.
+    Users,
+    /// A conference service.
+    Rooms,
+    /// A publish-subscribe service.
+    PubSub,
+    /// A file upload service.
+    Upload,
 }
 
 /// The stage of a domain's life. A domain of the configuration file is always active.
@@ -125,67 +217,6 @@ impl Domain {
             )),
             DomainState::Removing => Some(format!("The chat service of {name} has been closed.")),
         }
-    }
-}
-
-impl Registries {
-    /// Why the domain or service of this name serves no user. `None`: it is active,
-    /// or not hosted here.
-    pub fn unavailability(&self, name: &str) -> Option<String> {
-        self.domains
-            .has_inactive()
-            .then(|| self.domains.find(name)?.0.unavailability())?
-    }
-
-    /// As [`Self::unavailability`], with the administrator's reason. Only authenticated users of
-    /// the domain get this text.
-    pub fn explanation(&self, name: &str) -> Option<String> {
-        let public_text = self.unavailability(name)?;
-        Some(match self.suspension_reason(name) {
-            Some(reason) => format!("The chat service of {name} is suspended. Reason: {reason}"),
-            None => public_text,
-        })
-    }
-
-    /// The text with which a domain refuses logins without a check of the credentials.
-    /// `None`: the domain is active, or has a reason that only correct credentials reveal.
-    pub fn refusal_before_login(&self, name: &str) -> Option<String> {
-        self.unavailability(name)
-            .filter(|_| self.suspension_reason(name).is_none())
-    }
-
-    fn suspension_reason(&self, name: &str) -> Option<SuspensionReason> {
-        let (domain, _) = self.domains.find(name)?;
-        domain
-            .reason
-            .clone()
-            .filter(|_| domain.state == DomainState::Suspended)
-    }
-
-    /// The error for a stanza to an inactive domain, or for a message from one.
-    ///
-    /// Answers, requests of the server itself, and the ends of presences and subscriptions pass.
-    /// They keep the data consistent.
-    pub fn refusal_while_inactive(&self, stanza: &Stanza) -> Option<StanzaError> {
-        use PresenceType::{Unavailable, Unsubscribe, Unsubscribed};
-        if !self.domains.has_inactive() || stanza.is_answer() {
-            return None;
-        }
-        let of = |jid: &Option<Jid>| self.unavailability(jid.as_ref()?.domain().as_str());
-        let text = match stanza.kind {
-            Kind::Presence(Unavailable | Unsubscribe | Unsubscribed) => None,
-            Kind::Iq(_)
-                if stanza
-                    .from
-                    .as_ref()
-                    .is_some_and(|from| self.is_host_address(from)) =>
-            {
-                None
-            }
-            Kind::Iq(_) | Kind::Presence(_) => of(&stanza.to),
-            Kind::Message(_) => of(&stanza.to).or_else(|| of(&stanza.from)),
-        };
-        text.map(|text| Condition::ServiceUnavailable.text(text))
     }
 }
 

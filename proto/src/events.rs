@@ -6,32 +6,36 @@
 
 mod accounts;
 pub mod backlog;
+pub(crate) mod heads;
 pub mod journal;
 pub mod refusals;
 pub(crate) mod rooms;
 pub mod sessions;
 pub mod texts;
 pub mod verify;
+mod writing;
 
 use std::collections::BTreeMap;
 
 use data_encoding::HEXLOWER;
 use jid::{BareJid, Jid};
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::accounts::AccountEnvironment;
+use crate::accounts::{AccountEnvironment, Change};
 use crate::archive;
 use crate::classify::{Content, classify};
-use crate::hooks::{Feature, FeatureChange, HookPoint, Hooks, Spec, State, States};
-use crate::machine::{Machine, Step, Timestamp};
+use crate::machine::Timestamp;
+use crate::ns;
 use crate::options::Options;
+pub use crate::receivers::{EventKind, Receiver};
 use crate::sasl::Hash;
-use crate::stanza::{Facts, Kind, Stanza};
+use crate::stanza::{Facts, IqType, Kind, MessageType, PresenceType, Stanza};
 use crate::store::{Codec, Write, table};
-pub use accounts::{account_change, admit_sent, emit, is_wanted, on_received};
 pub(crate) use accounts::{admit_received, admits_login, is_wanted_offline, on_stale_presence};
-use journal::Head;
+pub use accounts::{admit_sent, emit, is_wanted, on_received};
+pub use writing::Events;
+pub(crate) use writing::{LastEvent, surviving};
 
 table! {
     /// The events in a [`queue`], as JSON. Each field names the domain, the address and the time.
@@ -44,128 +48,8 @@ table! {
 /// same queue, in order.
 pub const QUEUES: u8 = 8;
 
-/// The kind of an event.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum EventKind {
-    /// A message has arrived at an account.
-    Message,
-    /// An account has sent a message.
-    MessageSent,
-    /// A message was sent to a room.
-    RoomMessage,
-    /// An occupant has sent a private message through a room.
-    RoomPrivateMessage,
-    /// A client has entered a room.
-    Joined,
-    /// A client has left a room.
-    Left,
-    /// The affiliation of a user with a room has changed.
-    Affiliation,
-    /// An account was created, removed, disabled or enabled, or has a new password.
-    Account,
-    /// An account was added to a shared group, or removed from it.
-    GroupMember,
-    /// A client has logged in.
-    Connected,
-    /// The session of a client has ended.
-    Disconnected,
-    /// A client has become available.
-    Available,
-    /// A client has become unavailable.
-    Unavailable,
-    /// The subscriptions between an account and a contact have changed.
-    Subscription,
-    /// An important stanza has arrived for a user or a client that is offline, inactive or
-    /// does not confirm it.
-    PushNeeded,
-    /// A rule or its filter has stopped a stanza. Each journal gets these events.
-    Refused,
-    /// A user should get a password link. The link is a secret, so this event enters no queue, and
-    /// only webhooks get it.
-    PasswordLink,
-    /// A presence or an IQ has a text for another user: see [`texts`].
-    Text,
-}
-
-/// The events that one receiver gets.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Receiver {
-    /// The name of the receiver in the queues.
-    pub name: String,
-    /// The events that it gets.
-    pub kinds: Vec<EventKind>,
-    /// The accounts, rooms and domains whose events it gets; `*` means all.
-    pub addresses: Vec<String>,
-    /// For a journal, the number of waiting records that its senders share. `None`: the
-    /// receiver is no journal.
-    pub journal_max: Option<u64>,
-}
-
-/// The feature that writes the events of accounts for [`Options::receivers`].
-pub struct Events;
-
-impl Feature for Events {
-    fn spec(&self) -> Spec {
-        Spec {
-            name: "Muster events",
-            version: "1",
-            title: "Events for programs",
-        }
-    }
-
-    fn register(&self, hooks: &mut Hooks) {
-        use HookPoint::{Available, Bound, Closed, Delivered, Sent, Subscription, Unavailable};
-        for point in [
-            Sent,
-            Delivered,
-            Bound,
-            Closed,
-            Available,
-            Unavailable,
-            Subscription,
-        ] {
-            hooks.on(point, |cx, event| {
-                if !cx.step.options.receivers.is_empty() {
-                    accounts::on_event(cx, event);
-                }
-            });
-        }
-    }
-}
-
 /// The members of an event's JSON object, sorted by name.
 type Members = BTreeMap<String, Value>;
-
-/// The last event of an address. Each event changes this state, so its step is replicated and a new
-/// owner does not repeat it.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct LastEvent {
-    /// Its position in the queues, in microseconds since 1970.
-    id: u64,
-    /// The last record in each journal.
-    heads: BTreeMap<String, Head>,
-}
-
-impl State for LastEvent {
-    type Change = Self;
-    const NAME: &'static str = "last-event";
-    // The heads have their own table, which outlives the account or the room.
-    const IS_TRANSIENT: bool = true;
-
-    fn apply(&mut self, new: Self) {
-        *self = new;
-    }
-}
-
-/// The states that remain after the removal of an account or a room.
-pub(crate) fn surviving(states: &States) -> States {
-    let mut kept = States::default();
-    if let Some(last) = states.get() {
-        kept.apply(FeatureChange::new::<LastEvent>(last));
-    }
-    kept
-}
 
 /// Whether the write queues an event of the kind [`EventKind::Message`].
 pub(crate) fn records_received_message(write: &Write) -> bool {
@@ -259,6 +143,60 @@ impl Receiver {
             .with(Codec::JSON)
             .set(queue(&self.name, queue_of(address)), &field, &event)
     }
+
+    /// Whether this stanza of the account causes an event. The events of its reversal need no
+    /// limit of their own.
+    fn takes_sent(&self, stanza: &Stanza) -> bool {
+        match stanza.kind {
+            // Only a journal has a message to a room twice: for its author and for the room.
+            Kind::Message(MessageType::Groupchat) if self.journal_max.is_none() => false,
+            Kind::Message(_) => self.has_any(&[EventKind::MessageSent]) && self.takes(stanza),
+            Kind::Iq(IqType::Set)
+                if stanza
+                    .payload
+                    .as_ref()
+                    .is_some_and(|it| *it.ns == *ns::REGISTER) =>
+            {
+                self.has_any(&[EventKind::Account])
+            }
+            Kind::Presence(PresenceType::Available) if stanza.to.is_none() => {
+                self.has_any(&[EventKind::Available, EventKind::Unavailable])
+            }
+            Kind::Presence(PresenceType::Subscribe | PresenceType::Subscribed) => {
+                self.has_any(&[EventKind::Subscription])
+            }
+            _ => false,
+        }
+    }
+
+    /// A journal has what an account gets from a room, unless the room writes to
+    /// this journal itself.
+    fn takes_received(&self, stanza: &Stanza, options: &Options) -> bool {
+        let Some(from) = &stanza.from else {
+            return false;
+        };
+        let is_recorded_by_room = || {
+            options.conference(from.domain().as_str()).is_some()
+                && self.has_records_of(from, options)
+        };
+        let is_journal = self.journal_max.is_some();
+        match stanza.kind {
+            Kind::Message(MessageType::Groupchat) => {
+                is_journal && self.takes(stanza) && !is_recorded_by_room()
+            }
+            // A client cannot send from a bare address. A publisher records its own items.
+            Kind::Message(MessageType::Headline)
+                if from.is_bare() && classify(stanza).content == Content::Event =>
+            {
+                is_journal && !self.has_records_of(from, options) && texts::has_text(stanza)
+            }
+            Kind::Message(_) => self.takes(stanza),
+            Kind::Presence(_) => {
+                is_journal && classify(stanza).is_self_presence() && !is_recorded_by_room()
+            }
+            Kind::Iq(_) => false,
+        }
+    }
 }
 
 fn members(object: Value) -> Members {
@@ -279,65 +217,6 @@ fn event(kind: EventKind, address: &BareJid, at: Timestamp, details: Value) -> M
         event.entry(name.into()).or_insert(value);
     }
     event
-}
-
-/// Writes an event for the receivers that want it and pass `filter`. The caller must commit
-/// the returned change.
-fn write<M: Machine>(
-    kind: EventKind,
-    address: &BareJid,
-    states: &States,
-    filter: impl Fn(&Receiver) -> bool,
-    details: impl FnOnce() -> Value,
-    step: &mut Step<'_, M>,
-) -> Option<FeatureChange> {
-    let (change, writes) = prepare(kind, address, states, filter, details, step)?;
-    step.persist(writes);
-    Some(change)
-}
-
-/// As [`write()`], for a caller that persists the returned writes together with others.
-fn prepare<M: Machine>(
-    kind: EventKind,
-    address: &BareJid,
-    states: &States,
-    filter: impl Fn(&Receiver) -> bool,
-    details: impl FnOnce() -> Value,
-    step: &Step<'_, M>,
-) -> Option<(FeatureChange, Vec<Write>)> {
-    let options = step.env.options;
-    let mut receivers = options
-        .receivers
-        .iter()
-        .filter(|it| it.wants(kind, address, options) && filter(it))
-        .peekable();
-    receivers.peek()?;
-    let mut event = event(kind, address, step.date, details());
-    let mut writes = vec![];
-    let mut last = states.get::<LastEvent>().cloned().unwrap_or_default();
-    last.id = archive::next_id(last.id, step.date);
-    while let Some(receiver) = receivers.next() {
-        let copy = match receivers.peek() {
-            Some(_) => event.clone(),
-            None => std::mem::take(&mut event),
-        };
-        let write = receiver.enqueue(
-            address,
-            options,
-            &format!("{:016}", last.id),
-            copy,
-            |record| {
-                if receiver.journal_max.is_some() {
-                    let head = last.heads.entry(receiver.name.clone()).or_default();
-                    let key = journal::SigningKey::of(&options.server_secret.current());
-                    head.append(&receiver.name, address.as_str(), last.id, key, record);
-                    writes.push(journal::JOURNAL_HEADS.set(address, &receiver.name, head));
-                }
-            },
-        );
-        writes.push(write);
-    }
-    Some((FeatureChange::new::<LastEvent>(&last), writes))
 }
 
 /// The writes of an event of an operation, which runs outside the account's entity. No
@@ -370,6 +249,33 @@ pub(crate) fn of_operation(
         .filter(|it| it.wants(kind, account, options))
         .map(write)
         .collect()
+}
+
+/// The writes of the event for a change of an account. They belong into the batch of the change.
+pub fn account_change(
+    host: &impl AccountEnvironment,
+    account: &BareJid,
+    change: Change<'_>,
+) -> Vec<Write> {
+    use crate::accounts::Change::{
+        AddKeys, Create, Disable, Enable, Mirror, Remove, SetLogins, SetPassword,
+    };
+    let state = |is_disabled| if is_disabled { "disabled" } else { "enabled" };
+    let change = match change {
+        Create(_) | Mirror(_, None) => "created",
+        SetPassword(..) => "password",
+        Disable(_) => state(true),
+        Enable => state(false),
+        Mirror(new, Some(old)) if new.disabled != old.disabled => state(new.disabled),
+        Remove => "removed",
+        AddKeys(_) | SetLogins(..) | Mirror(..) => return vec![],
+    };
+    of_operation(
+        host,
+        EventKind::Account,
+        account,
+        || json!({ "change": change }),
+    )
 }
 
 /// The members that all events of messages have.

@@ -10,7 +10,6 @@ use serde::{Deserialize, Serialize};
 
 pub use ipnet::IpNet;
 
-use crate::options::is_at_or_below;
 use crate::stanza::{Condition, StanzaError};
 use crate::token_bucket::Rate;
 
@@ -241,6 +240,12 @@ fn is_public(address: IpAddr) -> bool {
             [first, ..] => (0x2000..0x3fff).contains(&first),
         },
     }
+}
+
+/// Whether `name` is the domain `other` or one of its subdomains.
+pub fn is_at_or_below(name: &str, other: &str) -> bool {
+    name.strip_suffix(other)
+        .is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
 }
 
 #[cfg(test)]

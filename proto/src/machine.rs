@@ -9,9 +9,8 @@ mod gather;
 mod input;
 mod replay;
 mod requests;
-mod session_id;
+mod sm_event;
 mod socket;
-mod time;
 
 use std::ops::Deref;
 
@@ -21,22 +20,23 @@ use serde::{Serialize, de::DeserializeOwned};
 use crate::hooks::Features;
 use crate::options::Options;
 use crate::push::PushReport;
-use crate::stanza::{Condition, ErrorType, Stanza, StanzaError};
+use crate::stanza::{Stanza, StanzaError};
 use crate::store::{Key, Query, Reply, Select, Size, StoreError, Write};
 use crate::write_queue::QueueState;
 
+pub use crate::ids::{SessionId, SocketId};
+pub use crate::order::{LostAddresses, Order, Unreachable};
+pub use crate::store_errors::{store_error, unknown_outcome};
+pub use crate::time::{Clocks, ClusterTime, SKEW_MAX, Timestamp, millis};
 pub use ask::{Answer, Ask, Read, ReplyTo};
-pub use input::{Arrival, Input, LostAddresses, Order, SessionRequest, Unreachable};
+pub use input::{Arrival, Direction, Input, SessionRequest};
 pub use muster_ids::Incarnation;
 pub(crate) use requests::Suspension;
 pub use requests::{
     CurrentRequest, OpenRequest, ReplicaEntry, ReplicaUpdate, RunningRequest, Undo,
 };
-pub use session_id::SessionId;
-pub use socket::{
-    Connect, Resumption, SocketCopy, SocketId, StanzaKey, ToSocket, UnreplicatedOutput,
-};
-pub use time::{Clocks, ClusterTime, SKEW_MAX, Timestamp, millis};
+pub use sm_event::SmEvent;
+pub use socket::{Connect, Resumption, SocketCopy, StanzaKey, ToSocket, UnreplicatedOutput};
 
 /// The environment of a step: time, random numbers and settings.
 #[derive(Clone, Copy)]
@@ -403,24 +403,4 @@ pub(crate) fn answers<const N: usize>(replies: Vec<Reply>) -> Result<[Reply; N],
     replies
         .try_into()
         .map_err(|_| StoreError::Failed("the replies do not fit the queries".into()))
-}
-
-/// The error for a client when a query of the store has failed: it should try again.
-pub fn store_error(error: &StoreError) -> StanzaError {
-    let condition = match error {
-        StoreError::Unavailable(_) | StoreError::Stale => Condition::ResourceConstraint,
-        StoreError::Failed(_) | StoreError::Damaged(_) => Condition::InternalServerError,
-    };
-    condition
-        .text("The database has failed. Please try again later.")
-        .of_type(ErrorType::Wait)
-}
-
-/// The error for a change that the store may have, or may still commit.
-///
-/// Only the condition of RFC 6120 §8.3.3.17 does not say that the request was refused. XEP-0086
-/// equates it with HTTP status 504.
-pub fn unknown_outcome() -> StanzaError {
-    Condition::RemoteServerTimeout
-        .text("This change may or may not be saved. Please try again later.")
 }

@@ -16,7 +16,7 @@ use jid::BareJid;
 use serde::{Deserialize, Serialize};
 
 use crate::accounts::{AccountError, Outcome};
-use crate::hooks::FEATURES;
+use crate::feature_table::FEATURES;
 use crate::stanza::{Condition, ErrorType, StanzaError};
 use crate::store::{Codec, Select, Store, Write};
 

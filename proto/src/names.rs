@@ -7,15 +7,27 @@
 //!
 //! Restrictions stay with the name: bans, blocks, refusing rules and journals.
 
+mod removal;
+
 use std::fmt;
 
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use jid::{BareJid, Jid};
 
-use crate::accounts::{self, AccountEnvironment, AccountError, Message, TOMBSTONE, tombstone};
-use crate::groups::{self, GroupId};
+use crate::groups::GroupId;
 use crate::options::{Domain, Options};
-use crate::rules::{self, Pattern};
-use crate::store::{Select, Store, StoreError, Write};
+use crate::rules::Pattern;
+use crate::sasl::Hash;
+use crate::store::{Select, Store, StoreError};
+pub(crate) use removal::{announce, revoke};
+pub use removal::{retire, take};
+
+crate::store::table! {
+    /// The time of a removal in milliseconds since 1970, by the hash of the name.
+    pub TOMBSTONE: Document<u64> = "tombstone", Codec::JSON,
+    owner: Cluster, removal: Keep, moved: No, readers: None, damaged: Fail, flags: [Access];
+}
 
 /// The name of an account, a room, a group or a host.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -91,16 +103,15 @@ impl Name {
         })
     }
 
-    /// The write that records the removal of the present holder. `generation` is that holder's.
-    fn tombstone_write(&self, host: &impl AccountEnvironment, generation: Option<u64>) -> Write {
-        let next = generation.map_or(0, |it| it.saturating_add(1));
-        TOMBSTONE.put(tombstone(self), &next.max(host.now().0))
-    }
-
     /// The owner of the time at which a new account took the name of a removed one.
     fn reuse(&self) -> String {
         tombstone(&format!("{self}\nreused"))
     }
+}
+
+/// The owner of the records of a removed [name](crate::names). It does not show the name.
+pub fn tombstone(name: &impl ToString) -> String {
+    URL_SAFE_NO_PAD.encode(Hash::Sha256.digest(name.to_string().as_bytes()))
 }
 
 /// The generation of the present or next holder of a name: the time of the last removal, in
@@ -130,83 +141,6 @@ pub async fn changed_since(
     // A report about an account can follow its removal.
     let reused = reuse_time(name).read(store).await?;
     Ok((date <= removed.max(reused.unwrap_or(0))).then_some(removed))
-}
-
-/// The generation of a new account, and the writes that accompany its creation.
-///
-/// # Errors
-/// A setting still gives a right to the removed account of this name, or the store failed.
-pub async fn take(
-    host: &impl AccountEnvironment,
-    account: &BareJid,
-) -> Result<(Option<u64>, Option<Write>), AccountError> {
-    let name = Name::from(account);
-    let Some(generation) = generation(&name).read(host).await? else {
-        return Ok((None, None));
-    };
-
-    if let Some(key) = host.options().setting_naming(&name) {
-        return Err(AccountError::Domain(format!(
-            "{key} still names the removed account of this name. \
-             Remove the address there first. You can add it again when the new account exists."
-        )));
-    }
-    let reuse = TOMBSTONE.put(name.reuse(), &host.now().0);
-    Ok((Some(generation), Some(reuse)))
-}
-
-/// Removes a name from all settings, rules and groups of this site that give it a right. Returns
-/// whether that is complete. Each step can be repeated.
-///
-/// A node cannot edit its file, so [`take`] checks the settings again.
-///
-/// # Errors
-/// The store failed, or another change is in progress.
-pub(crate) async fn revoke(
-    host: &impl AccountEnvironment,
-    name: &Name,
-) -> Result<bool, AccountError> {
-    let options = host.options();
-    let account = match name {
-        Name::Address(it) => Some(it).filter(|it| accounts::references::is_local(it, options)),
-        Name::Group(_) => None,
-    };
-
-    let mut has_changed_rules = false;
-    if options.sites.is_primary() {
-        match account {
-            Some(account) => accounts::revoke_appointments(host, account).await?,
-            None => groups::unlink(host, name).await?,
-        }
-        has_changed_rules = rules::revoke(host, name).await?;
-    }
-
-    let is_in_settings = name.host().is_some()
-        || name.is_contact(options)
-        || account.is_some_and(|account| {
-            options.is_named_in_settings(account) || options.setting_naming(name).is_some()
-        });
-    if !is_in_settings && !has_changed_rules {
-        return Ok(true);
-    }
-    // A node that misses the message reads the rules later.
-    let is_confirmed = host.deliver(vec![Message::Revoke(name.clone())]).await;
-    Ok(!is_in_settings || is_confirmed && host.has_cluster())
-}
-
-/// Revokes the rights of a room, a group or a host that is being removed, and stores its tombstone.
-/// The removal of an account has further steps between the two.
-///
-/// # Errors
-/// The store failed, or a change is not confirmed. The call can be repeated.
-pub async fn retire(host: &impl AccountEnvironment, name: &Name) -> Result<(), AccountError> {
-    if !revoke(host, name).await? {
-        return Err(AccountError::Unconfirmed);
-    }
-
-    let generation = generation(name).read(host).await?;
-    let write = name.tombstone_write(host, generation);
-    Ok(host.write(vec![write]).await?)
 }
 
 impl Options {

@@ -11,12 +11,11 @@ use muster_xml::limits::Limits as XmlLimits;
 use serde::{Deserialize, Serialize};
 
 use crate::archive::Preference;
-use crate::authorization::ClusterRoles;
-use crate::domains::{DomainState, Quota};
+pub use crate::domains::{Domain, HostKind, Inviters, RoomCreators};
 use crate::federation::{Federation, IpNet, parent_domain};
 use crate::machine::Timestamp;
 use crate::registries::Registries;
-use crate::room::config::Defaults;
+use crate::room_defaults::Defaults;
 use crate::secret::LiveSecret;
 use crate::site::LinkLimits;
 use crate::stanza::{Condition, StanzaError};
@@ -73,7 +72,7 @@ crate::with_defaults! {
         /// Domains that external components serve (XEP-0114).
         pub components: Vec<Component>,
         /// The programs that get events.
-        pub receivers: Vec<crate::events::Receiver>,
+        pub receivers: Vec<crate::receivers::Receiver>,
         /// The shared block lists that the cluster follows.
         pub block_lists: Vec<crate::rules::block_lists::BlockList>,
         /// The limits of the logs to other sites.
@@ -94,99 +93,17 @@ impl Deref for Options {
     }
 }
 
-/// A domain (virtual host).
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Domain {
-    /// Its name.
-    pub name: String,
-    /// The domain of its rooms, `conference.<name>` by default.
-    pub conference: String,
-    /// Its publish-subscribe service, `pubsub.<name>` by default.
-    pub pubsub: String,
-    /// The address of its file service, `upload.<name>` by default. Empty if there is none.
-    pub upload: String,
-    /// Accounts that may administer it (XEP-0133).
+/// Accounts with rights in the whole cluster.
+#[derive(Clone, Debug, Default)]
+pub struct ClusterRoles {
+    /// Administrators of the nodes and of all domains.
     pub admins: Vec<BareJid>,
-    /// Whether clients may log in without an account (SASL ANONYMOUS).
-    pub anonymous: bool,
-    /// Whether SASL ANONYMOUS is the only mechanism.
-    pub anonymous_only: bool,
-    /// Whether clients without an account may exchange stanzas with other servers (XEP-0175 §3).
-    pub anonymous_federation: bool,
-    /// The users who may create rooms (XEP-0045 §10.1.1).
-    pub room_creators: RoomCreators,
-    /// Whether clients may register an account (XEP-0077).
-    pub registration: bool,
-    /// The minimum length of a password that a user chooses, in characters.
-    pub password_chars_min: usize,
-    /// Replaces [`Options::archive_days_max`] for its accounts and rooms.
-    pub archive_days_max: Option<u64>,
-    /// Whether users can search for other users by their vCards (XEP-0055).
-    pub search: bool,
-    /// The users who may invite others to register an account (XEP-0401).
-    pub invitations: Inviters,
-    /// The public URL of the domain's HTTP listeners, such as `https://chat.example.org`.
-    /// Empty if there is none.
-    pub web_url: String,
-    /// The contact addresses of the operators (XEP-0157): a purpose such as `abuse`, and URIs.
-    pub contacts: Vec<(String, Vec<String>)>,
-    /// The abilities of the provider of its accounts. The node sets them when it starts.
-    pub provider: crate::accounts::Capabilities,
-    /// The host names at which browsers load its pages, in ASCII.
-    pub web_hosts: Vec<String>,
-    /// The title of its web chat. Empty if it has none.
-    pub title: String,
-    /// The resources that it may use.
-    pub quota: Quota,
-    /// The services to which it sends push notifications without an app server.
-    pub push: Vec<Arc<crate::push::Provider>>,
-    /// Whether it serves its users.
-    pub state: DomainState,
-    /// Why an administrator has suspended it. Only its authenticated users learn this.
-    pub reason: Option<crate::accounts::SuspensionReason>,
-    /// Whether this node reads its groups, in order to end its suspension.
-    pub is_resuming: bool,
-    /// Whether it was added at run time. Otherwise it is in the configuration file.
-    pub is_stored: bool,
-}
-
-/// The users who may invite others to register an account.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Inviters {
-    /// No user.
-    #[default]
-    Nobody,
-    /// Administrators of the domain.
-    Admins,
-    /// All users.
-    Users,
-}
-
-/// The users who may create rooms.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum RoomCreators {
-    /// Users with an account in a hosted domain.
-    #[default]
-    Accounts,
-    /// These users, and external components.
-    Components,
-    /// Also anonymous users and users of other servers.
-    Anyone,
-}
-
-/// The kind of a hosted name.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum HostKind {
-    /// A domain with accounts.
-    Users,
-    /// A conference service.
-    Rooms,
-    /// A publish-subscribe service.
-    PubSub,
-    /// A file upload service.
-    Upload,
+    /// Accounts that have only [`Scope::Read`](crate::authorization::Scope::Read).
+    pub viewers: Vec<BareJid>,
+    /// Whether a password alone gives no administrative rights, in any domain.
+    pub totp_required: bool,
+    /// The account with which an API token ends, by the name of the token.
+    pub token_owners: BTreeMap<String, BareJid>,
 }
 
 /// A domain that external components serve (XEP-0114).
@@ -261,12 +178,6 @@ impl std::fmt::Debug for Component {
             .field("name", &self.name)
             .finish_non_exhaustive()
     }
-}
-
-/// Whether `name` is the domain `other` or one of its subdomains.
-pub fn is_at_or_below(name: &str, other: &str) -> bool {
-    name.strip_suffix(other)
-        .is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
 }
 
 /// The kind of a remote domain. It is not hosted here, but can be reached.

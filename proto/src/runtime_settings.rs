@@ -12,9 +12,10 @@ use parking_lot::RwLock;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+use crate::imported::Imported;
 use crate::machine::Timestamp;
 use crate::stanza::Stanza;
-use crate::store::table;
+use crate::store::{Codec, Select, Write, table};
 
 table! {
     /// The settings that administrators have changed at run time (XEP-0133). Each field has
@@ -27,6 +28,8 @@ table! {
 pub const LIST_MAX: usize = 1_000;
 /// Bytes of a notice.
 pub const NOTICE_BYTES_MAX: usize = 8 * 1024;
+/// The name of the field among the settings of a domain.
+const IMPORTED_FIELD: &str = "imported";
 
 /// The settings of a domain. Each field is stored under its name.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -270,6 +273,30 @@ impl LiveSettings {
         if known.revision == 0 && known.fields.is_empty() {
             domains.remove(domain);
         }
+    }
+}
+
+impl Imported {
+    /// The stored rules of a domain.
+    pub fn select(domain: &str) -> Select<Self> {
+        SETTINGS
+            .with(Codec::JSON)
+            .get(domain, IMPORTED_FIELD)
+            .map(Option::unwrap_or_default)
+    }
+
+    /// The write that stores the rules. Running nodes read it within a minute.
+    pub fn write(&self, domain: &str) -> Write {
+        SETTINGS.with(Codec::JSON).set(domain, IMPORTED_FIELD, self)
+    }
+
+    /// The message with which running nodes apply the stored rules at once.
+    pub fn broadcast(&self, domain: &str) -> NodeBroadcast {
+        NodeBroadcast::Changed(
+            domain.into(),
+            IMPORTED_FIELD.into(),
+            serde_json::to_string(self).ok().map(Into::into),
+        )
     }
 }
 

@@ -2,7 +2,7 @@
 
 use crate::federation::parent_domain;
 use crate::options::Options;
-use crate::outsiders::is_guest;
+use crate::sasl::is_guest;
 
 /// The domain of the shares of guests.
 pub const GUESTS: &str = "all guests";

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::machine::{ClusterTime, Env, Machine, Resumption, SessionId, SocketId, Step, ToSocket};
 use crate::options::Limits;
 use crate::stanza::{Facts, Kind, MessageType, Stanza};
-use crate::stream::error::{StreamCondition, StreamError};
+use crate::xml::stream::{StreamCondition, StreamError};
 
 // queue: Stanzas that a client has not acknowledged | `limits.resume_queue_max`; {ATTACHED_FACTOR} times as many while connected | FIFO | once after each resumption | The session ends, as after `limits.resume_seconds_max`.
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use muster_actors::System;
 use muster_actors::storage::{Batch, Storage};
-use muster_proto::accounts::Operation;
+use muster_proto::accounts::{self, Operation};
 use muster_proto::stanza::{IqType, Kind, Stanza};
 use muster_proto::store::catalogue::{self, Moved, RecordOwner, Removal, Shape, Table};
 use muster_proto::store::{Page, collection, table};
@@ -207,10 +207,13 @@ fn move_and_remove(
 #[test]
 fn the_tables_of_an_account_are_moved_and_erased_as_declared() {
     move_and_remove(JULIET, RecordOwner::Account, async |system| {
-        Operation::Remove
-            .run(&system.accounts(), &BareJid::new(JULIET).unwrap())
-            .await
-            .unwrap();
+        accounts::run(
+            &system.accounts(),
+            &BareJid::new(JULIET).unwrap(),
+            Operation::Remove,
+        )
+        .await
+        .unwrap();
     });
 }
 

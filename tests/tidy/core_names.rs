@@ -65,6 +65,11 @@ const EXCEPTIONS: &[(&str, &str, &str)] = &[
         "one table says what each kind of payload means to a user",
     ),
     (
+        "proto/src/foreign_authors.rs",
+        "MENTIONS mentions",
+        "one table says where each kind of payload names its author",
+    ),
+    (
         "proto/src/events/texts.rs",
         "*",
         "a journal must tell texts from private data, whichever features exist",
@@ -276,7 +281,7 @@ fn no_core_file_names_a_feature() {
             found.extend(
                 ["muster_features", "impl Feature for"]
                     .into_iter()
-                    .filter(|it| code.contains(it) && path != "proto/src/events.rs"),
+                    .filter(|it| code.contains(it) && path != "proto/src/events/writing.rs"),
             );
             let advice = |name| {
                 format!(

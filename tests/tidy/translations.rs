@@ -18,8 +18,9 @@ const PAGES: [&str; 8] = [
     "sso.rs",
 ];
 /// Other files all of whose errors can reach a page.
-const ERROR_FILES: [&str; 3] = [
+const ERROR_FILES: [&str; 4] = [
     "proto/src/accounts/mod.rs",
+    "proto/src/accounts/operations.rs",
     "proto/src/accounts/quota.rs",
     "actors/src/services/registration.rs",
 ];

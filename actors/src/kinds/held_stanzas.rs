@@ -2,7 +2,7 @@
 
 use jid::{BareJid, Jid};
 use muster_proto::options::Options;
-use muster_proto::site::homes::held::HeldStanzas;
+use muster_proto::site::held::HeldStanzas;
 use muster_proto::stanza::Stanza;
 
 use super::{EntityKind, KindId};

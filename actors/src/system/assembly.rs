@@ -11,7 +11,7 @@ use muster_proto::pubsub::PubsubNode;
 use muster_proto::remote_domain::RemoteDomain;
 use muster_proto::room::Room;
 use muster_proto::session::Session;
-use muster_proto::site::homes::held::HeldStanzas;
+use muster_proto::site::held::HeldStanzas;
 use muster_proto::site::outbox::Outbox;
 
 use crate::context::{ContextParts, NodeContext};

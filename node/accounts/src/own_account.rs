@@ -22,7 +22,8 @@ pub fn has_local_password(options: &Options, account: &BareJid, found: &Credenti
 /// overwrite a simultaneous reset.
 ///
 /// # Errors
-/// [`AccountError::Busy`] if the credentials have changed since. Otherwise as [`Operation::run`].
+/// [`AccountError::Busy`] if the credentials have changed since. Otherwise as
+/// [`run`](muster_proto::accounts::run).
 pub async fn change_password(
     users: &Users,
     account: &BareJid,
@@ -40,5 +41,5 @@ pub async fn change_password(
         by: None,
         expected: Some(Box::new(seen.clone())),
     };
-    operation.run(&users.host, account).await
+    muster_proto::accounts::run(&users.host, account, operation).await
 }

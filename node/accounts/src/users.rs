@@ -425,7 +425,7 @@ impl Users {
         jid: BareJid,
         operation: Operation,
     ) -> Result<BareJid, UserError> {
-        match operation.run(&self.host, &jid).await {
+        match muster_proto::accounts::run(&self.host, &jid, operation).await {
             Ok(()) => Ok(jid),
             Err(AccountError::Exists | AccountError::Elsewhere(_)) => {
                 Err(UserError::taken(self.host.options(), jid))

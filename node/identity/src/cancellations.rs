@@ -152,10 +152,10 @@ async fn check(
 /// Revokes all access, because the service can give the name to another customer. Then disables the
 /// account. The next pass skips a disabled account, so that step comes last.
 async fn cancel(host: &AccountService, address: &BareJid) -> Outcome {
-    match Operation::RevokeAccess.run(host, address).await {
+    match muster_proto::accounts::run(host, address, Operation::RevokeAccess).await {
         // The store has recorded an unconfirmed revocation.
         Ok(()) | Err(AccountError::Unconfirmed) => {
-            Operation::Disable(None).run(host, address).await
+            muster_proto::accounts::run(host, address, Operation::Disable(None)).await
         }
         Err(error) => Err(error),
     }
@@ -199,8 +199,7 @@ mod tests {
     async fn few_cancellations_disable_accounts_and_many_disable_none() {
         let host = AccountService::of_store(Arc::new(Memory::default()), Default::default(), None);
         let address = |number: usize| BareJid::new(&format!("{number}@isp.example")).unwrap();
-        Operation::Create(Box::default())
-            .run(&host, &address(0))
+        muster_proto::accounts::run(&host, &address(0), Operation::Create(Box::default()))
             .await
             .unwrap();
         for number in 1..=20 {

@@ -132,7 +132,7 @@ pub(super) async fn end_access(host: &AccountService, address: &BareJid, reason:
                 };
                 mirror::apply(host, address, &ended).await.map(drop)
             }
-            None => Operation::RevokeAccess.run(host, address).await,
+            None => muster_proto::accounts::run(host, address, Operation::RevokeAccess).await,
         };
 
     let confirmed = outcome.is_ok();

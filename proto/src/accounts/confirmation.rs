@@ -9,7 +9,7 @@ use std::time::Duration;
 use jid::BareJid;
 
 use super::{AccountEnvironment, AccountError, Outcome, mirror};
-use crate::audit;
+use crate::audit::SERVER;
 use crate::machine::Timestamp;
 use crate::sasl::{Credentials, External, ExternalState, Source};
 
@@ -122,7 +122,7 @@ async fn store(
 
     let paused = user.is_paused();
     if paused != old.is_paused() {
-        audit!(host.options(), None, audit::SERVER, account = %address, paused, "change of access by the OpenID provider");
+        crate::audit!(host.options(), None, SERVER, account = %address, paused, "change of access by the OpenID provider");
     }
     Ok(())
 }

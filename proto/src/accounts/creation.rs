@@ -2,12 +2,12 @@
 
 use jid::BareJid;
 
-use super::lock::Lock;
 use super::records;
 use super::{AccountEnvironment, AccountError, Change, Outcome, mirror, references, removal};
 use crate::groups::invited;
 use crate::imported::Imported;
 use crate::invitations::{GRACE, INVITATIONS, Invitation, Token};
+use crate::lock::Lock;
 use crate::machine::Timestamp;
 use crate::names;
 use crate::sasl::Credentials;

@@ -11,18 +11,16 @@ use std::time::Duration;
 
 use jid::BareJid;
 
-use super::{AccountEnvironment, PAGE_SIZE, Unfinished};
+use super::operations::PAGE_SIZE;
+use super::{AccountEnvironment, Unfinished};
 use crate::archive::{DAY, time_of};
 use crate::options::Options;
 use crate::sasl::Hash;
 use crate::store::{CLUSTER, Page, Store, StoreError, Write, table};
+pub use crate::upload::UPLOADS;
 use crate::upload::{FileLocation, IMPORTED_DAY, day};
 
 table! {
-    /// The paths of upload slots. The removal of the account moves them to the queue. A domain has
-    /// the slots of components, and the imported files without an account.
-    pub UPLOADS: Log<String> = "uploads", Codec::TEXT,
-    owner: Account, removal: Keep, moved: No, readers: None, damaged: Skip;
     /// The ids of the files that are known to exist, in the order of their days. An empty entry
     /// stands for a slot that is known to have no file: see [`excuse`].
     pub FINISHED_UPLOADS: Log<String> = "finished-uploads", Codec::TEXT,

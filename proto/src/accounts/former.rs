@@ -9,9 +9,9 @@ use jid::BareJid;
 use serde::{Deserialize, Serialize};
 
 use super::records::TOTP;
-use super::removal::tombstone;
 use super::{AccountEnvironment, mirror};
 use crate::ended_rights::{self, Identity};
+use crate::names::tombstone;
 use crate::sasl::{Credentials, Hash};
 use crate::store::{Select, StoreError, Write, table};
 

@@ -7,12 +7,12 @@
 
 use jid::BareJid;
 
-use super::lock::Lock;
 use super::stored;
 use super::{
     AccountEnvironment, AccountError, Change, Outcome, PendingOrder, Revocation, StateChange,
     records, removal, retirement,
 };
+use crate::lock::Lock;
 use crate::sasl::{Credentials, External, Source};
 use crate::store::{StoreError, Write, table};
 

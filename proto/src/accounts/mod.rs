@@ -1,9 +1,5 @@
-//! Operations on accounts: creation, changes of access, and removal.
-//!
-//! Registration, ad-hoc commands, the API and the command line all use these operations. An
-//! operation takes several steps, and reaches the store, the provider of accounts and the
-//! cluster only through an [`AccountEnvironment`]. The store records unfinished work, and
-//! [`resume`] completes it.
+//! The data of accounts: their records, the requests to their provider, and each [`Operation`]
+//! with its environment and its errors.
 
 mod access;
 pub mod confirmation;
@@ -12,9 +8,10 @@ pub mod device_passwords;
 pub mod familiar_addresses;
 pub mod files;
 mod former;
-mod lock;
+mod holders;
 mod lockout;
 pub mod mirror;
+mod operations;
 mod orders;
 mod provider;
 mod quota;
@@ -24,6 +21,7 @@ pub mod registration;
 mod removal;
 pub mod restored_contacts;
 mod retirement;
+mod revocation;
 mod rights;
 pub mod single_sign_on;
 pub mod stored;
@@ -34,40 +32,38 @@ use std::time::Duration;
 use jid::BareJid;
 use serde::{Deserialize, Serialize};
 
-pub use self::access::{LAST_REVOCATION, Revocation};
-use self::creation::Creator;
 pub use self::creation::{create_invited, invitation, register, register_uninvited};
 pub use self::former::FormerAccount;
-pub(crate) use self::lock::Lock;
-pub use self::lock::{LOCK, with_lock};
+pub use self::holders::holder_writes;
 pub use self::lockout::Loss;
+pub use self::operations::{Unfinished, resume, run};
 pub use self::orders::{ORDERS, PendingOrder, has_access_order};
-pub use self::provider::{AccountQuery, Capabilities, Change, Selection};
+pub use self::provider::{AccountQuery, Change, Selection};
 pub use self::quota::within_quota;
 pub use self::removal::{
     REMOVALS, forget_lost, forget_removed, is_being_forgotten, is_recorded as is_being_removed,
     remove_lost, removed_at,
 };
-pub use self::removal::{TOMBSTONE, tombstone};
 pub use self::retirement::{former_address, retired_address};
+pub use self::revocation::LAST_REVOCATION;
 pub use self::rights::configure;
-pub(crate) use self::rights::revoke_appointments;
-pub use self::suspension::{InvalidReason, StateChange, SuspensionReason};
-use crate::groups::{self, GroupId};
+use crate::groups::GroupId;
 use crate::invitations::Token;
-use crate::machine::{Clocks, Order, SessionId, Timestamp, store_error, unknown_outcome};
+pub use crate::lock::{LOCK, with_lock};
+use crate::machine::{Clocks, SessionId, Timestamp};
+pub use crate::names::{TOMBSTONE, tombstone};
 use crate::options::Options;
+use crate::order::Order;
+pub use crate::order::{Revocation, StateChange};
 use crate::runtime_settings::NodeBroadcast;
+pub use crate::sasl::Capabilities;
 use crate::sasl::Credentials;
 use crate::site::{Location, SiteId};
 use crate::stanza::{Condition, Stanza, StanzaError};
 use crate::store::{Query, Reply, Store, StoreError, Write};
+use crate::store_errors::{store_error, unknown_outcome};
+pub use crate::suspension::{InvalidReason, SuspensionReason};
 use crate::upload::FileLocation;
-
-/// The number of entries that an operation reads and handles at once.
-const PAGE_SIZE: usize = 256;
-/// The time between two attempts of a step.
-const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// The environment of an operation: a node, or the command line with a store.
 pub trait AccountEnvironment: Store {
@@ -209,7 +205,11 @@ pub enum Operation {
     Remove,
     /// Sets a field of the [settings](crate::runtime_settings::Settings) of the address's domain to
     /// this JSON, or removes it. The last value is the draft of the revision.
-    Configure(String, Option<String>, Box<crate::revisions::Revision>),
+    Configure(
+        String,
+        Option<String>,
+        Box<crate::revision_record::Revision>,
+    ),
     /// Revokes the rights of a destroyed room, or of a closed account of another site.
     RevokeRights,
 }
@@ -363,86 +363,4 @@ impl Operation {
             | Self::RevokeRights => None,
         }
     }
-
-    /// Runs the operation.
-    ///
-    /// # Errors
-    /// See [`AccountError`]. After an error of the store the operation may have taken effect.
-    pub async fn run(self, host: &impl AccountEnvironment, account: &BareJid) -> Outcome {
-        match self {
-            Self::Create(credentials) => {
-                creation::create(host, account, &credentials, Creator::Administrator, vec![]).await
-            }
-            Self::ClaimName => host.claim_name(account).await,
-            Self::SetPassword { new, by, expected } => {
-                access::set_password(host, account, &new, by, expected.as_deref()).await
-            }
-            Self::Disable(reason) => {
-                suspension::set_state(host, account, Change::Disable(reason.as_ref())).await
-            }
-            Self::Enable => suspension::set_state(host, account, Change::Enable).await,
-            Self::RevokeAccess => access::revoke_all(host, account).await,
-            Self::RevokeDevice { client, device, .. } => {
-                access::revoke_device(host, account, client, device).await
-            }
-            Self::Redeem(token) => creation::redeem(host, account, &token).await,
-            // The next synchronisation would bring the account back. Only an
-            // administrator erases its data.
-            Self::Close
-                if host
-                    .exists(account)
-                    .await?
-                    .is_some_and(|found| found.external.is_some()) =>
-            {
-                Err(AccountError::ReadOnly)
-            }
-            Self::Close
-                if host.options().is_cluster_admin(account)
-                    && Loss::Account(account).locks_out(host, None).await? =>
-            {
-                let why = "This is the last administrator of the server. First make another account an administrator.";
-                Err(AccountError::Domain(why.into()))
-            }
-            Self::Close => removal::close(host, account).await,
-            Self::Purge => removal::purge(host, account).await,
-            Self::Configure(field, json, mut draft) => {
-                configure(host, account.domain().as_str(), &field, json, &mut draft).await
-            }
-            Self::RevokeRights => rights::revoke_all(host, account).await,
-            Self::Remove => {
-                removal::close(host, account).await?;
-                removal::purge(host, account).await
-            }
-        }
-    }
-}
-
-/// Work that [`resume`] has tried in vain. It stays recorded, and the next call tries again.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Unfinished {
-    /// A holder of a right of a removed account has not confirmed the removal.
-    #[error("the removal of an account is not confirmed by all nodes, sites, rooms and contacts")]
-    UnconfirmedRemoval,
-    /// The removal of an account has failed with this error.
-    #[error("the removal of an account is not complete: {0}")]
-    Removal(AccountError),
-    /// The store of uploaded files has not deleted a file.
-    #[error("a file of a removed account cannot be deleted; check [upload] and the log")]
-    FileDeletion,
-}
-
-/// Continues the operations of a domain that a fault has interrupted, or that the command line
-/// began without a node. Returns one piece of work that has failed again, if there is any.
-///
-/// # Errors
-/// The store failed. The work stays recorded.
-pub async fn resume(
-    host: &impl AccountEnvironment,
-    domain: &str,
-) -> Result<Option<Unfinished>, StoreError> {
-    orders::resume(host, domain).await?;
-    groups::resume(host, domain).await?;
-    let removal = removal::resume(host, domain).await?;
-    let deletion = files::delete_due(host, domain).await?;
-    Ok(removal.or(deletion))
 }

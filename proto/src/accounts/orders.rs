@@ -1,18 +1,15 @@
 //! Orders that nodes repeat until a session entity confirms them.
 //!
 //! An operation stores the record of its order together with its change. The entity removes the
-//! record when it has obeyed the order. Until then [`resume`] repeats the order, so each order must
-//! be harmless if it arrives late or twice.
+//! record when it has obeyed the order. Until then [`resume`](crate::accounts::resume) repeats the
+//! order, so each order must be harmless if it arrives late or twice.
 
 use jid::BareJid;
 use serde::{Deserialize, Serialize};
 
-use super::restored_contacts::{self, RestoredContact};
-use super::{
-    AccountEnvironment, AccountError, Message, Outcome, PAGE_SIZE, Revocation, StateChange,
-};
-use crate::machine::Order;
-use crate::store::{FieldRange, Select, StoreError, Write, table};
+use super::{AccountEnvironment, AccountError, Message, Outcome, Revocation, StateChange};
+use crate::order::{Order, RestoredContact};
+use crate::store::{FieldRange, Select, Write, table};
 
 table! {
     /// The orders that no session entity has confirmed. Nodes repeat them in the
@@ -111,53 +108,4 @@ pub fn has_access_order(account: &BareJid) -> Select<bool> {
     ORDERS
         .names(account.domain().as_str(), range)
         .map(|fields| !fields.is_empty())
-}
-
-/// Repeats the orders of a domain that no session entity has confirmed.
-pub(super) async fn resume(host: &impl AccountEnvironment, domain: &str) -> Result<(), StoreError> {
-    let mut pages = ORDERS.raw().pages(domain, PAGE_SIZE);
-
-    while let Some(mut page) = pages.next(host).await? {
-        page.sort();
-        let mut messages = vec![];
-        let mut restored_accounts = vec![];
-
-        for (field, json) in page {
-            let parts = Vec::from_iter(field.splitn(4, '/'));
-            let Some(account) = parts.get(1).and_then(|name| BareJid::stored(name).ok()) else {
-                continue;
-            };
-
-            // The field stands in for a damaged value. A damaged revocation revokes all access of
-            // its device or account.
-            let of_field = match parts[..] {
-                ["access", _, "revoke", ..] => {
-                    let device = parts.get(3).map(|id| (*id).to_owned());
-                    PendingOrder::Revoke(Revocation {
-                        device,
-                        ..Revocation::default()
-                    })
-                }
-                ["access", _, "state", number] => {
-                    let Ok(number) = number.parse() else { continue };
-                    PendingOrder::CheckState(StateChange(number))
-                }
-                ["contacts", _] => {
-                    restored_accounts.push(account);
-                    continue;
-                }
-                _ => continue,
-            };
-            let order = ORDERS
-                .decode_value(domain, &field, json)?
-                .unwrap_or(of_field);
-            messages.push(order.into_message(account));
-        }
-
-        host.deliver(messages).await;
-        for account in &restored_accounts {
-            restored_contacts::connect(host, account).await?;
-        }
-    }
-    Ok(())
 }

@@ -4,12 +4,10 @@
 use jid::BareJid;
 
 use super::references;
-use crate::hooks::FEATURES;
+use crate::feature_table::FEATURES;
 use crate::options::Options;
-use crate::profile::USER_SEARCH;
+use crate::roster::{Item, ROSTER};
 use crate::sasl::{Credentials, tokens};
-use crate::session::offline::WAITING;
-use crate::session::roster::{Item, ROSTER};
 use crate::store::catalogue::{self, RecordOwner, Removal};
 use crate::store::{Reply, StoreError, Write, table};
 
@@ -64,17 +62,6 @@ pub fn erasure_writes(address: &BareJid) -> impl Iterator<Item = Write> {
                 && table.removal != Removal::Keep
         })
         .map(move |table| Write::Remove(table.key(address)))
-}
-
-/// Writes that accompany the removal of the credentials. [`crate::accounts::Operation::Purge`] must
-/// follow and removes the rest.
-pub(crate) fn closing_writes(address: &BareJid) -> Vec<Write> {
-    let domain = address.domain().as_str();
-    vec![
-        DASHBOARD_SESSIONS.clear(address),
-        WAITING.remove(domain, address),
-        USER_SEARCH.remove(domain, address),
-    ]
 }
 
 /// The writes that remove everything with which a client logs in without the password.

@@ -3,26 +3,28 @@
 
 use std::collections::BTreeSet;
 
-use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use jid::BareJid;
 
-use super::lock::Lock;
-use super::references::REFERENCES;
+use super::operations::{PAGE_SIZE, RETRY_DELAY};
+use super::records::{self, DASHBOARD_SESSIONS};
+use super::references::{self, REFERENCES};
 use super::{
-    AccountEnvironment, AccountError, Change, Message, Outcome, PAGE_SIZE, RETRY_DELAY, Revocation,
-    files, mirror, references,
+    AccountEnvironment, AccountError, Change, Message, Operation, Outcome, PendingOrder,
+    Revocation, Unfinished, files, mirror,
 };
-use super::{Operation, PendingOrder, Unfinished, records};
 use crate::external::stored::UNCONFIRMED_INDEX;
 use crate::groups;
 use crate::hooks::FEATURES;
+use crate::lock::Lock;
 use crate::machine::{Order, Timestamp};
 use crate::maintenance;
-use crate::names;
+use crate::names::{self, TOMBSTONE, tombstone};
 use crate::options::HostKind;
+use crate::profile::USER_SEARCH;
 use crate::pubsub::{PUBSUB_MEMBERSHIPS, PUBSUB_USAGE};
 use crate::room::{MEMBERSHIPS, PERSISTENT_ROOMS};
-use crate::sasl::{Credentials, Hash};
+use crate::sasl::Credentials;
+use crate::session::offline::WAITING;
 use crate::session::roster::{REQUESTS, ROSTER};
 use crate::site::Location;
 use crate::site::homes::HomeState;
@@ -34,9 +36,6 @@ table! {
     /// of its home record.
     pub REMOVALS: Map<str, u64> = "removals", Codec::JSON,
     owner: Domain, removal: Keep, moved: No, readers: None, damaged: Skip, flags: [Access];
-    /// The time of a removal in milliseconds since 1970, by the hash of the name.
-    pub TOMBSTONE: Document<u64> = "tombstone", Codec::JSON,
-    owner: Cluster, removal: Keep, moved: No, readers: None, damaged: Fail, flags: [Access];
 }
 
 /// How often a holder is notified before the removal is left to [`resume`].
@@ -51,11 +50,6 @@ fn record_write(address: &BareJid) -> Write {
         .set(address.domain().as_str(), address.as_str(), &())
 }
 
-/// The owner of the records of a removed [name](crate::names). It does not show the name.
-pub fn tombstone(name: &impl ToString) -> String {
-    URL_SAFE_NO_PAD.encode(Hash::Sha256.digest(name.to_string().as_bytes()))
-}
-
 /// When the previous account of this name was removed, in milliseconds since 1970.
 ///
 /// # Errors
@@ -65,6 +59,17 @@ pub async fn removed_at(
     address: &BareJid,
 ) -> Result<Option<u64>, StoreError> {
     TOMBSTONE.get(tombstone(address)).read(host).await
+}
+
+/// Writes that accompany the removal of the credentials. [`crate::accounts::Operation::Purge`] must
+/// follow and removes the rest.
+fn closing_writes(address: &BareJid) -> Vec<Write> {
+    let domain = address.domain().as_str();
+    vec![
+        DASHBOARD_SESSIONS.clear(address),
+        WAITING.remove(domain, address),
+        USER_SEARCH.remove(domain, address),
+    ]
 }
 
 pub(super) async fn close(host: &impl AccountEnvironment, address: &BareJid) -> Outcome {
@@ -104,7 +109,7 @@ pub(super) async fn record_and_close(
     former.insert(0, record_write(address));
     // The records come first, because a batch is atomic only within one slot.
     host.write(former).await?;
-    let mut writes = records::closing_writes(address);
+    let mut writes = closing_writes(address);
     writes.extend(mirror::change_notice(address, found.external.as_ref()));
     writes.extend(crate::events::account_change(host, address, Change::Remove));
     host.change(address, Change::Remove, writes).await
@@ -289,7 +294,7 @@ pub(super) async fn complete(
     }
     lock.check(host)?;
     // The sessions could write until they ended.
-    let mut writes = records::closing_writes(address);
+    let mut writes = closing_writes(address);
     writes.extend(records::erasure_writes(address));
     writes.push(PendingOrder::Revoke(Revocation::default()).confirmation(address));
     writes.extend(options.name_check(address, host.now()));
@@ -445,7 +450,7 @@ async fn preparation_writes(
     host: &impl AccountEnvironment,
     address: &BareJid,
 ) -> Result<Vec<Write>, StoreError> {
-    let mut writes = records::closing_writes(address);
+    let mut writes = closing_writes(address);
     writes.extend(
         Revocation::default()
             .invitation_writes(host, address)

@@ -9,27 +9,15 @@
 //! or is on another server.
 
 use jid::BareJid;
-use serde::{Deserialize, Serialize};
 
-use super::lock::Lock;
+use super::operations::PAGE_SIZE;
 use super::orders::{self, ORDERS, PendingOrder};
-use super::{AccountEnvironment, AccountError, Outcome, PAGE_SIZE};
+use super::{AccountEnvironment, AccountError, Outcome};
+use crate::lock::Lock;
 use crate::maintenance::Mark;
+pub use crate::order::RestoredContact;
 use crate::session::Item;
 use crate::store::{FieldRange, StoreError};
-
-/// The item of a restored account in one roster. The restored account itself gets an empty item,
-/// and then sends its requests.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RestoredContact {
-    /// The restored account.
-    pub account: BareJid,
-    /// The generation of the receiver: see [`crate::sasl::Credentials::generation`]. A later holder
-    /// of its name gets nothing.
-    pub receiver_generation: Option<u64>,
-    /// The item, as the backup has it.
-    pub item: Item,
-}
 
 /// The subscription with which a restored account begins: it requests what it had, and approves
 /// what the contact had.

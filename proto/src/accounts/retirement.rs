@@ -9,8 +9,9 @@ use data_encoding::HEXLOWER;
 use jid::BareJid;
 
 use super::files::UPLOADS;
-use super::lock::Lock;
-use super::{AccountEnvironment, AccountError, Change, Outcome, PAGE_SIZE, mirror, removal};
+use super::operations::PAGE_SIZE;
+use super::{AccountEnvironment, AccountError, Change, Outcome, mirror, removal};
+use crate::lock::Lock;
 use crate::sasl::{Credentials, External, ExternalState, Hash};
 use crate::store::catalogue::{self, Removal, Shape, Table};
 use crate::store::{Page, Store};

@@ -7,6 +7,7 @@
 use jid::BareJid;
 
 use super::{AccountError, AccountQuery, Change, Outcome, Selection};
+pub use crate::lists::{ACCOUNTS, DISABLED};
 use crate::sasl::{Credentials, External};
 use crate::store::{Map, Query, Reply, Store, StoreError, Write, table};
 
@@ -14,12 +15,6 @@ table! {
     /// An account exists while it has credentials. Only its provider removes them.
     pub CREDENTIALS: Document<Credentials> = "credentials", Codec::JSON,
     owner: Account, removal: Keep, moved: Last, readers: None, damaged: Fail, flags: [Access];
-    /// The addresses of the accounts.
-    pub ACCOUNTS: Map<str, ()> = "accounts", Codec::EMPTY,
-    owner: Domain, removal: Keep, moved: Last, readers: None, damaged: Fail, flags: [Access, Indexed, Paged];
-    /// The addresses of the disabled accounts.
-    pub DISABLED: Map<str, ()> = "disabled", Codec::EMPTY,
-    owner: Domain, removal: Keep, moved: Last, readers: None, damaged: Fail, flags: [Access, Indexed, Paged];
 }
 
 /// The query of the store that answers a query about accounts.

@@ -13,13 +13,13 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use super::{ARCHIVE, HISTORY, is_possible_id, next_id, sweep, time_of};
-use crate::accounts::files::UPLOADS;
-use crate::accounts::stored::ACCOUNTS;
+use super::last_sweep::{self, STEP};
+use super::{ARCHIVE, HISTORY, is_possible_id, next_id, time_of};
+use crate::lists::{ACCOUNTS, ROOMS};
 use crate::machine::{Clocks, ClusterTime, Timestamp};
 use crate::options::Options;
-use crate::room::ROOMS;
 use crate::store::{CLUSTER, FieldRange, Page, Store, StoreError, table};
+use crate::upload::UPLOADS;
 
 table! {
     /// The date on which the cluster relies.
@@ -76,7 +76,7 @@ impl AcceptedDate {
             return Ok(stored);
         }
 
-        let used = match sweep::last_start(store, options).await? {
+        let used = match last_sweep::last_start(store, options).await? {
             None => newest_data(store, options, now).await?,
             start => start,
         };
@@ -113,7 +113,7 @@ async fn newest_data(
     now: Timestamp,
 ) -> Result<Option<Timestamp>, StoreError> {
     let first = || FieldRange {
-        limit: sweep::STEP,
+        limit: STEP,
         ..FieldRange::default()
     };
     let last = || Page {

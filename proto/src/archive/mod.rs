@@ -7,12 +7,14 @@
 //! After a clock was set back, new ids are ahead of the date. Such entries carry their
 //! dates: see [`dated`].
 
+mod archiving;
 mod clock;
 mod full_text;
 mod hold;
 pub mod imported;
+mod last_sweep;
+mod limits;
 mod metadata;
-mod owners;
 mod plan;
 mod remains;
 mod retention;
@@ -27,21 +29,21 @@ use minidom::Element;
 pub use muster_store::conversation::{self, attribute};
 use serde::{Deserialize, Serialize};
 
-use crate::machine::{Env, Machine, SKEW_MAX, Step, Timestamp};
+use crate::machine::{SKEW_MAX, Timestamp};
 use crate::ns;
-use crate::stanza::{Facts, Stanza, StanzaError};
-use crate::store::{Log, Select, StoreError};
-use crate::xml::Serialized;
+use crate::stanza::{Facts, Stanza};
 
+pub(crate) use archiving::oldest_retained;
+pub use archiving::{Archiving, reading_points};
 pub use clock::{ACCEPTED_DATE, AcceptedDate, RetentionClock};
 pub use full_text::search_words;
 pub use hold::HELD;
+pub(crate) use limits::Limits;
 pub use metadata::{metadata, metadata_element};
-pub use owners::reading_points;
 pub(crate) use remains::RemainsScan;
 pub use remains::{Remains, id_of_copy};
+pub(crate) use retention::check_limits;
 pub use retention::{ARCHIVE_SIZE, CHECKED_EVERY, StoredSize, enforce_limits};
-pub(crate) use retention::{Limits, check_limits};
 pub use search::{ArchiveQuery, LongSearch, SENDER_ID, form, result};
 
 crate::store::table! {
@@ -67,56 +69,6 @@ pub enum Preference {
     Roster,
     /// No messages.
     Never,
-}
-
-/// A machine that has an archive.
-pub trait Archiving: Machine {
-    /// The table of the archive. Readers parse only the entries that they return.
-    fn log() -> Log<Vec<u8>>;
-
-    /// The owner of the archive.
-    fn archive_owner(&self) -> &BareJid;
-
-    /// The id of the newest entry, or zero.
-    fn newest_id(&self) -> u64;
-
-    /// Sends a result to the requester: a client of the account, or a user who can read the room.
-    fn send_result(&mut self, result: Stanza, step: &mut Step<'_, Self>);
-
-    /// Reads entries of the archive and continues with `then`. An archive that is not in the
-    /// store answers at once.
-    fn read<T: 'static, F>(&mut self, select: Select<T>, step: &mut Step<'_, Self>, then: F)
-    where
-        F: FnOnce(&mut Self, Result<T, StoreError>, &mut Step<'_, Self>) + Send + 'static,
-    {
-        step.query(select, then);
-    }
-
-    /// Checks at the end of a query that its sender still has access.
-    ///
-    /// # Errors
-    /// The answer to the query.
-    fn check_access(&self, _iq: &Stanza, _: &Env<'_>) -> Result<(), StanzaError> {
-        Ok(())
-    }
-
-    /// Removes from an archived message what the sender of the query may not see.
-    fn redact(&self, _iq: &Stanza, _message: &mut Element, _: &Env<'_>) {}
-
-    /// Whether [`Archiving::redact`] could change the message for any reader.
-    fn may_redact(&self, _message: Serialized<'_>, _: &Env<'_>) -> bool {
-        false
-    }
-
-    /// Whether a check of the archive's limits is in progress.
-    fn retention_check_running(&mut self) -> &mut bool;
-
-    /// Charges the requester for reading entries of this total size. A search for rare messages may
-    /// read the whole archive.
-    fn charge_reading(&mut self, requester: Option<&Jid>, bytes: usize, env: &Env<'_>);
-
-    /// The long search of the requester. `None`: too many users are searching.
-    fn long_search(&mut self, requester: Option<&Jid>, env: &Env<'_>) -> Option<&mut LongSearch>;
 }
 
 /// The id of a message for programs: the id that its sender gave it, or else its id in the archive.
@@ -191,11 +143,6 @@ pub fn id_in(message: &Stanza, archive: &BareJid) -> Option<u64> {
         child.is("stanza-id", ns::SID) && child.attr("by") == Some(archive.as_str())
     };
     children.iter().find(is_ours)?.attr("id")?.parse().ok()
-}
-
-/// The lowest id that the limit for the age of entries leaves in an archive during the next hour.
-pub(crate) fn oldest_retained(owner: &BareJid, env: &Env<'_>) -> u64 {
-    Limits::of(env.options, owner).oldest(next_id(0, env.date) + DAY / 24)
 }
 
 /// Removes the ids that a message claims to have in this archive.

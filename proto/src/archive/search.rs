@@ -12,8 +12,8 @@ use super::with::{is_author, is_with};
 use super::{
     Archiving, HISTORY, conversation, full_text, imported, is_ahead, is_possible_id, time_of,
 };
+use crate::address_kind::AddressKind;
 use crate::form::{Field, FieldKind, Form, FormKind, invalid_value};
-use crate::hooks::AddressKind;
 use crate::machine::{Env, Step, Timestamp, store_error};
 use crate::stanza::{Condition, ErrorType, Facts, MessageType, Stanza, StanzaError};
 use crate::store::{Key, Page, Search};

@@ -8,25 +8,18 @@
 use std::time::Duration;
 
 use jid::BareJid;
-use serde::{Deserialize, Serialize};
 
-use super::retention::Limits;
-use super::{ARCHIVE, ARCHIVE_SIZE, DAY, HISTORY, StoredSize, next_id, time_of};
+use super::last_sweep::Progress;
+pub use super::last_sweep::{ARCHIVE_SWEEP, STEP, is_needed};
+use super::limits::Limits;
+use super::{ARCHIVE, ARCHIVE_SIZE, DAY, HISTORY, StoredSize, next_id};
 use crate::accounts::{AccountEnvironment, AccountQuery, Message, Selection, files};
-use crate::machine::{Order, Read, Timestamp};
-use crate::options::{HostKind, Options};
+use crate::machine::{Order, Read};
+use crate::options::HostKind;
 use crate::room::ROOMS;
 use crate::site::Location;
-use crate::store::{FieldRange, Log, Page, Query, Reply, Store, StoreError};
+use crate::store::{FieldRange, Log, Page, Query, Reply, StoreError};
 
-crate::store::table! {
-    /// The last pass over a domain or a conference domain.
-    pub ARCHIVE_SWEEP: Document<Progress> = "archive-sweep", Codec::JSON,
-    owner: Domain, removal: Keep, moved: No, readers: None, damaged: Skip
-}
-
-/// The number of addresses in one step, for each node.
-pub const STEP: usize = 256;
 /// The number of archives that are checked at once.
 const AT_ONCE: usize = 16;
 /// The pause for each address. It limits the load of the store, and the number of entities that a
@@ -34,39 +27,6 @@ const AT_ONCE: usize = 16;
 const PAUSE: Duration = Duration::from_millis(4);
 /// The maximum number of checks of one archive in a pass. A check removes up to 49,000 entries.
 const CHECKS_MAX: usize = 100;
-
-/// The state of the last pass, as the store keeps it.
-#[derive(Default, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Progress {
-    /// The limits of the pass. A change begins a new pass.
-    limits: Limits,
-    /// The start of the pass, in microseconds since 1970.
-    started: u64,
-    /// The last address that was examined. `None`: the pass has ended.
-    after: Option<String>,
-}
-
-/// Whether anything of this domain expires.
-pub fn is_needed(options: &Options, domain: &str) -> bool {
-    Limits::of_host(options, domain).is_any() || options.upload.is_some()
-}
-
-/// The start of the last pass over the first domain.
-pub(super) async fn last_start(
-    store: &(impl Store + ?Sized),
-    options: &Options,
-) -> Result<Option<Timestamp>, StoreError> {
-    let first = options.domains.first().map(|domain| domain.name.clone());
-    // If nothing expires, no pass runs, and the last one can be very old.
-    let Some(name) = first.filter(|name| is_needed(options, name)) else {
-        return Ok(None);
-    };
-    let last = ARCHIVE_SWEEP.get(name).read(store).await?;
-    Ok(last
-        .filter(|it| it.started > 0)
-        .map(|it| time_of(it.started)))
-}
 
 /// Examines the next addresses of a host, if a pass is in progress or due. Returns whether
 /// more addresses follow.

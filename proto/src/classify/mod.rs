@@ -4,13 +4,10 @@
 //! receipts do not change the class of that content. Text, encrypted messages, receipts and typing
 //! are classified by their [`Facts`], without parsing.
 
-pub(crate) mod foreign_authors;
-
 use jid::Jid;
 use minidom::Element;
 
 use crate::ns;
-use crate::session::Session;
 use crate::stanza::{Facts, IqType, Kind, MessageType, PresenceType, Stanza};
 
 /// The namespace of encryption markers (XEP-0380), without its version.
@@ -110,7 +107,7 @@ pub enum Urgency {
 pub struct Class<'a> {
     /// The class of the content.
     pub content: Content,
-    stanza: &'a Stanza,
+    pub(crate) stanza: &'a Stanza,
 }
 
 /// Whether the stanza is `unsubscribe` or `unsubscribed` (RFC 6121 §3.2, §3.3).
@@ -255,48 +252,6 @@ impl Class<'_> {
         }
     }
 
-    /// The push notification that the stanza needs at this account. A carbon copy counts as its
-    /// original. The user's own messages, headlines and the history of a room need none.
-    pub fn wake(self, account: &Session) -> Wake {
-        let wake = match self.content {
-            Content::Text | Content::Call | Content::Invitation | Content::ContactRequest => {
-                Wake::Alert
-            }
-            Content::CallUpdate | Content::Amendment => Wake::Silent,
-            Content::Carbon => {
-                return self
-                    .carbon_original(account)
-                    .map_or(Wake::No, |original| classify(&original).wake(account));
-            }
-            _ => return Wake::No,
-        };
-        let is_headline = self.stanza.kind == Kind::Message(MessageType::Headline);
-        if is_headline || self.is_own(account) || self.is_room_history() {
-            Wake::No
-        } else {
-            wake
-        }
-    }
-
-    /// When an inactive client of this account gets the stanza. The offline store takes no
-    /// stanza that can wait.
-    pub fn urgency(self, account: &Session) -> Urgency {
-        let can_wait = match (self.content, self.stanza.kind) {
-            (Content::Typing, _) => return Urgency::Never,
-            (Content::Presence, _) => !self.is_self_presence(),
-            // The user's own markers and events remove notifications from the phone
-            // (XEP-0333, XEP-0490).
-            (Content::Event, Kind::Message(MessageType::Headline))
-            | (Content::Receipt, Kind::Message(MessageType::Groupchat)) => !self.is_own(account),
-            _ => false,
-        };
-        if can_wait {
-            Urgency::Later
-        } else {
-            Urgency::Now
-        }
-    }
-
     /// Whether the archive of an account takes the stanza (XEP-0313 §6.1.1, XEP-0334 §4).
     pub fn is_for_account_archive(self) -> bool {
         self.is_normal_or_chat() && self.is_for_archive()
@@ -359,26 +314,9 @@ impl Class<'_> {
             && self.stanza.facts.may_be_archived()
     }
 
-    /// Whether the user has sent the stanza: from any client, or under the nickname that any
-    /// client has in a room.
-    pub fn is_own(self, account: &Session) -> bool {
-        let Some(from) = &self.stanza.from else {
-            return true;
-        };
-        let is_from_room = self.stanza.kind == Kind::Message(MessageType::Groupchat)
-            || self.stanza.facts.contains(Facts::MUC_USER);
-        account.is_own(from)
-            || is_from_room
-                && from.is_full()
-                && account
-                    .resources
-                    .iter()
-                    .any(|client| client.directed.contains(from))
-    }
-
     /// Whether a room repeats the message for a new occupant (XEP-0045 §7.2.13). A time stamp of
     /// the author does not count.
-    fn is_room_history(self) -> bool {
+    pub(crate) fn is_room_history(self) -> bool {
         let Some(from) = &self.stanza.from else {
             return false;
         };
@@ -402,24 +340,6 @@ impl Class<'_> {
     /// Whether the unparsed children contain this text. The search avoids parsing most stanzas.
     fn contains_text(self, text: &str) -> bool {
         memchr::memmem::find(&self.stanza.inner, text.as_bytes()).is_some()
-    }
-
-    /// The message in a carbon copy, sent or received. Only the account itself can make
-    /// copies (XEP-0280 §11).
-    pub fn carbon_original(self, account: &Session) -> Option<Stanza> {
-        if self.content != Content::Carbon || *self.stanza.from.as_ref()? != account.address {
-            return None;
-        }
-        let copy = self
-            .stanza
-            .children()
-            .into_iter()
-            .find(|child| child.has_ns(ns::CARBONS))?;
-        Stanza::from_element(
-            copy.get_child("forwarded", ns::FORWARD)?
-                .get_child("message", ns::CLIENT)?,
-        )
-        .ok()
     }
 }
 

@@ -2,6 +2,7 @@ use super::Content as C;
 use super::Urgency::{Later, Never, Now};
 use super::Wake::{Alert, No, Silent};
 use super::*;
+use crate::session::{Session, attention};
 use crate::testing::{World, options, stanza};
 use crate::xml::limits::Limits;
 use crate::xml::reader::{Event, Reader};
@@ -223,8 +224,8 @@ fn the_payload_alone_decides_the_class_and_its_treatment() {
                 let stores = (class.is_for_account_archive(), class.is_for_offline_store());
                 assert_eq!(
                     (
-                        class.wake(&juliet),
-                        class.urgency(&juliet),
+                        attention::wake(class, &juliet),
+                        attention::urgency(class, &juliet),
                         stores.0,
                         stores.1
                     ),
@@ -359,8 +360,8 @@ fn the_sender_and_the_type_decide_whether_a_phone_wakes() {
         let stanza = stanza(&xml);
         assert_eq!(
             (
-                classify(&stanza).wake(&juliet),
-                classify(&stanza).urgency(&juliet)
+                attention::wake(classify(&stanza), &juliet),
+                attention::urgency(classify(&stanza), &juliet)
             ),
             (wake, urgency),
             "{xml}"

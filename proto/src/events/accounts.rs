@@ -3,17 +3,15 @@
 use jid::BareJid;
 use serde_json::{Value, json};
 
-use super::{
-    EventKind, Receiver, backlog, journal, message, occupancy, of_operation, sessions, texts, write,
-};
-use crate::accounts::{self, AccountEnvironment};
-use crate::classify::{Content, Wake, classify, ends_subscription};
+use super::writing::write;
+use super::{EventKind, Receiver, backlog, journal, message, occupancy, sessions, texts};
+use crate::author;
+use crate::classify::{Wake, classify, ends_subscription};
 use crate::hooks::{Cx, Event};
 use crate::options::Options;
-use crate::session::{Change, Session};
+use crate::session::{Change, Session, attention};
 use crate::stanza::{IqType, Kind, MessageType, PresenceType, Stanza, StanzaError};
-use crate::store::{QueueState, Write};
-use crate::{author, ns};
+use crate::store::QueueState;
 
 /// Whether a program gets this kind of event of the account.
 pub fn is_wanted(cx: &Cx<'_, '_>, kind: EventKind) -> bool {
@@ -166,62 +164,6 @@ pub fn on_received(cx: &mut Cx<'_, '_>, stanza: &Stanza) {
     }
 }
 
-impl Receiver {
-    /// Whether this stanza of the account causes an event. The events of its reversal need no
-    /// limit of their own.
-    fn takes_sent(&self, stanza: &Stanza) -> bool {
-        match stanza.kind {
-            // Only a journal has a message to a room twice: for its author and for the room.
-            Kind::Message(MessageType::Groupchat) if self.journal_max.is_none() => false,
-            Kind::Message(_) => self.has_any(&[EventKind::MessageSent]) && self.takes(stanza),
-            Kind::Iq(IqType::Set)
-                if stanza
-                    .payload
-                    .as_ref()
-                    .is_some_and(|it| *it.ns == *ns::REGISTER) =>
-            {
-                self.has_any(&[EventKind::Account])
-            }
-            Kind::Presence(PresenceType::Available) if stanza.to.is_none() => {
-                self.has_any(&[EventKind::Available, EventKind::Unavailable])
-            }
-            Kind::Presence(PresenceType::Subscribe | PresenceType::Subscribed) => {
-                self.has_any(&[EventKind::Subscription])
-            }
-            _ => false,
-        }
-    }
-
-    /// A journal has what an account gets from a room, unless the room writes to
-    /// this journal itself.
-    fn takes_received(&self, stanza: &Stanza, options: &Options) -> bool {
-        let Some(from) = &stanza.from else {
-            return false;
-        };
-        let is_recorded_by_room = || {
-            options.conference(from.domain().as_str()).is_some()
-                && self.has_records_of(from, options)
-        };
-        let is_journal = self.journal_max.is_some();
-        match stanza.kind {
-            Kind::Message(MessageType::Groupchat) => {
-                is_journal && self.takes(stanza) && !is_recorded_by_room()
-            }
-            // A client cannot send from a bare address. A publisher records its own items.
-            Kind::Message(MessageType::Headline)
-                if from.is_bare() && classify(stanza).content == Content::Event =>
-            {
-                is_journal && !self.has_records_of(from, options) && texts::has_text(stanza)
-            }
-            Kind::Message(_) => self.takes(stanza),
-            Kind::Presence(_) => {
-                is_journal && classify(stanza).is_self_presence() && !is_recorded_by_room()
-            }
-            Kind::Iq(_) => false,
-        }
-    }
-}
-
 /// Whether the queues can take the events of a new session. A sender whose share is only full can
 /// still log in and read.
 pub(crate) fn admits_login(account: &BareJid, options: &Options) -> bool {
@@ -292,7 +234,7 @@ pub(crate) fn admit_received(
             || wants(EventKind::Text) && it.takes_received_text(stanza, options)
             || wants(EventKind::PushNeeded)
                 && !is_admitted
-                && classify(stanza).wake(session) != Wake::No
+                && attention::wake(classify(stanza), session) != Wake::No
     };
     // A refusal must not reveal an anonymous author.
     let author = author::known(stanza);
@@ -314,31 +256,4 @@ pub(crate) fn admit_received(
     } else {
         Ok(())
     }
-}
-
-/// The writes of the event for a change of an account. They belong into the batch of the change.
-pub fn account_change(
-    host: &impl AccountEnvironment,
-    account: &BareJid,
-    change: accounts::Change<'_>,
-) -> Vec<Write> {
-    use accounts::Change::{
-        AddKeys, Create, Disable, Enable, Mirror, Remove, SetLogins, SetPassword,
-    };
-    let state = |is_disabled| if is_disabled { "disabled" } else { "enabled" };
-    let change = match change {
-        Create(_) | Mirror(_, None) => "created",
-        SetPassword(..) => "password",
-        Disable(_) => state(true),
-        Enable => state(false),
-        Mirror(new, Some(old)) if new.disabled != old.disabled => state(new.disabled),
-        Remove => "removed",
-        AddKeys(_) | SetLogins(..) | Mirror(..) => return vec![],
-    };
-    of_operation(
-        host,
-        EventKind::Account,
-        account,
-        || json!({ "change": change }),
-    )
 }

@@ -12,16 +12,12 @@
 //! A hosted account can take many nicknames at another server. It is their *author*, and has one
 //! further share for all of them.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
-
-use arc_swap::ArcSwap;
 use jid::BareJid;
-use serde::{Deserialize, Serialize};
 
 use super::{Members, Receiver, event_id, parse_field};
 use crate::classify::classify;
 use crate::options::Options;
+pub use crate::receivers::Backlog;
 use crate::share::{OTHER_SERVERS, Share};
 use crate::stanza::Stanza;
 use crate::store::QueueState;
@@ -41,18 +37,6 @@ const HASH_DIGITS: usize = 8;
 
 /// The domain of the shares of errors and receipts.
 pub const ANSWERS: &str = "errors and receipts";
-
-/// The backlog of each receiver, as this node has last read it.
-pub type Backlogs = Arc<ArcSwap<BTreeMap<String, Backlog>>>;
-
-/// The waiting records of one receiver.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Backlog {
-    /// Their number.
-    pub waiting: u64,
-    /// The full shares, by the first name of their path, and the others with spaces between them.
-    pub full: BTreeMap<String, BTreeMap<String, QueueState>>,
-}
 
 fn host_of(bare: &str) -> &str {
     bare.split_once('@').map_or(bare, |(_, host)| host)

@@ -5,18 +5,14 @@
 //! it in one batch with each record. Records and heads have different signatures, so an attacker
 //! with only the store cannot make a head from a record.
 
-use std::collections::BTreeMap;
-
 use data_encoding::HEXLOWER;
-use jid::BareJid;
 use serde::{Deserialize, Serialize};
 
-use super::{EventKind, LastEvent, Members, Receiver};
-use crate::hooks::{FeatureChange, States};
+use super::{EventKind, Members, Receiver};
 use crate::sasl::Hash;
 use crate::secret::derive;
 use crate::stanza::{Condition, ErrorType, StanzaError};
-use crate::store::{Reply, StoreError, Write, table};
+use crate::store::table;
 
 table! {
     /// The heads of an address, by the name of the journal. A later account or room with this
@@ -132,33 +128,6 @@ impl Receiver {
             journal_max: Some(QUEUE_MAX),
         }
     }
-}
-
-/// Adds the stored [`JOURNAL_HEADS`] to the states of a loaded account or room.
-pub(crate) fn restore(states: &mut States, owner: &str, heads: Reply) -> Result<(), StoreError> {
-    let heads = BTreeMap::from_iter(JOURNAL_HEADS.decode(owner, heads)?);
-    if let Some(id) = heads.values().map(|head| head.id).max() {
-        states.apply(FeatureChange::new::<LastEvent>(&LastEvent { id, heads }));
-    }
-    Ok(())
-}
-
-/// The writes of the heads after a failover. A new owner repeats only unfinished steps, and those
-/// can contain older heads.
-pub(crate) fn after_takeover(
-    address: &BareJid,
-    states: &States,
-    repeated_writes: usize,
-) -> Option<Vec<Write>> {
-    let last = states
-        .get::<LastEvent>()
-        .filter(|last| repeated_writes > 0 && !last.heads.is_empty())?;
-    Some(
-        last.heads
-            .iter()
-            .map(|(name, head)| JOURNAL_HEADS.set(address, name, head))
-            .collect(),
-    )
 }
 
 /// The error for a stanza that a full journal cannot take (RFC 6120 §8.3.3.18).

@@ -3,23 +3,24 @@
 
 use jid::{BareJid, Jid};
 
-use super::{EventKind, Receiver, backlog, message, write};
+use super::writing::write;
+use super::{EventKind, Receiver, backlog, message};
 use crate::hooks::{Cx, FeatureChange, RoomCx, States, Verdict};
 use crate::machine::{Machine, Step};
 use crate::room::{self, Room};
-use crate::rules::Decision;
+use crate::rules::{self, Decision};
 use crate::session;
 use crate::stanza::{Facts, IqType, Kind, PresenceType, Stanza};
 use crate::store::QueueState;
 
-/// `Decision::enforce` at an account, with the event.
+/// `rules::enforce` at an account, with the event.
 pub fn enforce_at_account(
     decision: &Decision,
     stanza: &mut Stanza,
     cx: &mut Cx<'_, '_>,
 ) -> Verdict {
     record_at_account(decision, stanza, cx);
-    decision.enforce(stanza, cx.step)
+    rules::enforce(decision, stanza, cx.step)
 }
 
 /// Writes the event, if the decision stops the stanza.
@@ -37,14 +38,14 @@ pub fn record_at_account(decision: &Decision, stanza: &Stanza, cx: &mut Cx<'_, '
     }
 }
 
-/// `Decision::enforce` at a room, with the event.
+/// `rules::enforce` at a room, with the event.
 pub fn enforce_at_room(
     decision: &Decision,
     stanza: &mut Stanza,
     cx: &mut RoomCx<'_, '_>,
 ) -> Verdict {
     record_at_room(decision, stanza, cx.room, cx.step);
-    decision.enforce(stanza, cx.step)
+    rules::enforce(decision, stanza, cx.step)
 }
 
 /// As [`record_at_account`], at a room.
@@ -70,9 +71,8 @@ fn record<M: Machine>(
 ) -> Option<FeatureChange> {
     let options = step.env.options;
     let from = stanza.from.as_ref()?;
-    let rule = decision
-        .refusing_rule(stanza)
-        .filter(|_| !options.receivers.is_empty())?;
+    let rule =
+        rules::ask::refusing_rule(decision, stanza).filter(|_| !options.receivers.is_empty())?;
     let indirect = [
         session::indirect_receivers(stanza),
         crate::author::all(stanza, options),

@@ -3,7 +3,8 @@
 use jid::{BareJid, Jid};
 use serde_json::{Value, json};
 
-use super::{EventKind, Receiver, backlog, journal, message, occupancy, texts, write};
+use super::writing::write;
+use super::{EventKind, Receiver, backlog, journal, message, occupancy, texts};
 use crate::machine::{Env, Machine, Step};
 use crate::room::affiliations::Affiliation;
 use crate::room::occupants::{Occupant, Occupants};

@@ -11,7 +11,8 @@ use jid::BareJid;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::{EventKind, is_wanted, prepare};
+use super::writing::prepare;
+use super::{EventKind, is_wanted};
 use crate::hooks::{Cx, State};
 use crate::machine::SessionId;
 use crate::session::{Change, sleeping};

@@ -9,7 +9,7 @@ use super::{Change, ExternalDomain, Protocol};
 use crate::machine::{Env, Machine, SessionId, SocketId, Step, ToSocket};
 use crate::sm_queue::{self, ATTACHED_BYTES_FACTOR, ATTACHED_FACTOR, Detached, SmQueue};
 use crate::stanza::{Condition, Kind, PresenceType, Stanza, StanzaError};
-use crate::stream::error::StreamError;
+use crate::xml::stream::StreamError;
 
 // queue: Stanzas for a server or component without a connection | {DETACHED_TIME_MAX} | FIFO, in shares | – | The sender gets an error.
 

@@ -3,11 +3,12 @@
 use super::{Change, ExternalDomain, Protocol};
 use crate::hooks::Verdict;
 use crate::machine::{Machine, SessionId, SocketId, Step, ToSocket};
+use crate::rules;
 use crate::session::SmEvent;
 use crate::sm_queue::AckTooHigh;
 use crate::stanza::Stanza;
-use crate::stream::error::StreamError;
 use crate::write_queue;
+use crate::xml::stream::StreamError;
 
 impl<P: Protocol> ExternalDomain<P> {
     /// Handles an event of a connection in the order of its stanzas. Late events of a lost
@@ -100,7 +101,8 @@ impl<P: Protocol> ExternalDomain<P> {
             .features
             .filter_external(step, &mut self.budgets, &mut stanza);
         if verdict == Verdict::Pass {
-            verdict = crate::rules::of_external(&stanza, step).enforce(&mut stanza, step);
+            let decision = rules::of_external(&stanza, step);
+            verdict = rules::enforce(&decision, &mut stanza, step);
         }
         match verdict {
             Verdict::Pass => step.route(stanza),

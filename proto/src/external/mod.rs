@@ -9,6 +9,7 @@ mod connections;
 mod erasure;
 mod inbound;
 pub mod partition;
+pub(crate) mod pings;
 pub mod stored;
 
 use std::collections::VecDeque;
@@ -21,6 +22,7 @@ use crate::hooks::{Budgets, Verdict};
 use crate::machine::{
     ClusterTime, Incarnation, Input, Machine, Order, SessionId, SessionRequest, SocketId, Step,
 };
+use crate::rules;
 use crate::sm_queue::{self, Detached, PendingInbound, SmQueue, UnackedStanza};
 use crate::stanza::{Stanza, StanzaError};
 use crate::store::{Query, Reply, StoreError};
@@ -273,7 +275,8 @@ impl<P: Protocol> Machine for ExternalDomain<P> {
                 self.handle_lost_sockets(|lost| lost.node == node, false, step)
             }
             Input::Stanza(mut stanza) => {
-                match crate::rules::of_service(&stanza, step).enforce(&mut stanza, step) {
+                let decision = rules::of_service(&stanza, step);
+                match rules::enforce(&decision, &mut stanza, step) {
                     Verdict::Pass => {
                         self.erase_retracted(&stanza, step);
                         self.send_within_share(stanza, step);

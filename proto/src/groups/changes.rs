@@ -14,8 +14,9 @@ use super::stored::{
 };
 use super::{GROUPS_MAX, Group, GroupError, GroupId, Member, clean_name, invited, quota};
 use crate::accounts::stored::ACCOUNTS;
-use crate::accounts::{AccountEnvironment, AccountError, Lock, Message, Outcome};
+use crate::accounts::{AccountEnvironment, AccountError, Message, Outcome};
 use crate::events::{self, EventKind};
+use crate::lock::Lock;
 use crate::machine::Timestamp;
 use crate::names::{self, Name};
 use crate::profile::USER_SEARCH;
@@ -148,7 +149,7 @@ impl<'a, H: AccountEnvironment> Operation<'a, H> {
         if writes.is_empty() {
             return Ok(());
         }
-        quota::check(host, &self.id.domain, self.bytes.0, self.bytes.1)?;
+        check_quota(host, &self.id.domain, self.bytes.0, self.bytes.1)?;
         changes.added += new.len();
         changes.renamed += writes.len() - new.len();
         // The index comes first, so the removal of an account finds every membership.
@@ -433,7 +434,7 @@ async fn replace(
     }
     let bytes =
         |group: Option<&Group>| group.map_or(0, |group| quota::settings_bytes(&id.id, group));
-    quota::check(host, &id.domain, bytes(old.as_ref()), bytes(new))?;
+    check_quota(host, &id.domain, bytes(old.as_ref()), bytes(new))?;
     let lock = Lock::take(host, &lock_name(id)).await?;
     let written = async {
         let host = &lock.fence(host);
@@ -593,5 +594,41 @@ pub(crate) async fn resume(host: &impl AccountEnvironment, domain: &str) -> Resu
         Ok(())
     } else {
         host.write(writes).await
+    }
+}
+
+impl From<AccountError> for GroupError {
+    /// Converts the error of a lock.
+    fn from(error: AccountError) -> Self {
+        if let AccountError::Store(error) = error {
+            Self::Store(error)
+        } else {
+            Self::Busy
+        }
+    }
+}
+
+/// Refuses a change that replaces `old` bytes by more, if the groups of the domain would then
+/// exceed their quota. The usage comes from the copy of this node, so a command without a
+/// node has no quota.
+fn check_quota(
+    host: &impl AccountEnvironment,
+    domain: &str,
+    old: usize,
+    new: usize,
+) -> Result<(), GroupError> {
+    let options = host.options();
+    match options
+        .domain(domain)
+        .filter(|_| host.has_cluster())
+        .map(|domain| domain.quota.group_bytes_limit())
+    {
+        Some(max) if new > old && (options.groups.bytes(domain) + new - old) as u64 > max => {
+            Err(GroupError::Invalid(format!(
+                "{domain} has reached its quota of {max} bytes for groups. \
+                 Remove groups or members, or ask the operator to raise quota.group_bytes_max."
+            )))
+        }
+        _ => Ok(()),
     }
 }

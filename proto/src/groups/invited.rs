@@ -7,17 +7,9 @@ use std::collections::BTreeSet;
 
 use jid::BareJid;
 
-use super::{GROUP_CHANGES, Group, GroupError, GroupId, change_members, get};
+use super::{GROUP_CHANGES, GroupError, GroupId, change_members, get};
 use crate::accounts::AccountEnvironment;
 use crate::store::{Codec, StoreError, Write};
-
-impl Group {
-    /// Whether an invitation can add a user. Nobody may gain a role by a link, and a directory sets
-    /// the members of its groups.
-    pub fn takes_invited_users(&self) -> bool {
-        self.role.is_none() && !self.is_from_directory
-    }
-}
 
 /// The field of the record. The other records of this map begin with the id of a group,
 /// which is not empty.

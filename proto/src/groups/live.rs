@@ -441,3 +441,16 @@ impl LiveGroups {
             .fetch_add(is_changed.into(), Ordering::Release);
     }
 }
+
+/// The names whose revisions differ, or that only one map has.
+pub(crate) fn differing(
+    known: &BTreeMap<String, Vec<u8>>,
+    stored: &BTreeMap<String, Vec<u8>>,
+) -> BTreeSet<String> {
+    known
+        .keys()
+        .chain(stored.keys())
+        .filter(|name| known.get(*name) != stored.get(*name))
+        .cloned()
+        .collect()
+}

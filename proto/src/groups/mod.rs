@@ -1,7 +1,7 @@
 //! *Shared groups* are lists of users that an administrator defines. Their members are each other's
 //! contacts, members of rooms, and holders of a role.
 //!
-//! The store has each group, its members, and the groups of each account. The operations here
+//! The store has each group, its members, and the groups of each account. Operations
 //! change them, with or without a cluster. Each node keeps a copy of all groups ([`LiveGroups`]),
 //! from which sessions, rooms and [`Options::allows`] read.
 
@@ -23,17 +23,15 @@ pub use self::changes::{
     MemberChanges, change_members, missing_accounts, put, remove, remove_all, set_members,
 };
 pub(crate) use self::changes::{leave_all, resume, unlink};
+pub(crate) use self::live::differing;
 pub use self::live::{Affected, LiveGroups};
 pub use self::member_list::{MemberList, Patch};
 pub use self::quota::GROUP_BYTES;
-pub(crate) use self::reload::differing;
 pub use self::reload::{reload, reload_all};
 pub use self::stored::{
     ACCOUNT_GROUPS, GROUP_CHANGES, GROUP_DOMAINS, GROUP_MEMBERS, GROUP_REVISIONS, GROUPS,
     count_members, get, list, members, members_in, of_account,
 };
-use crate::accounts::AccountError;
-use crate::authorization::{Principal, Scope, Target};
 use crate::options::Options;
 use crate::store::StoreError;
 
@@ -88,9 +86,10 @@ pub enum Role {
     DomainAdmin,
     /// Administers the nodes and all domains.
     ClusterAdmin,
-    /// Has only [`Scope::Support`], in the domain of the group.
+    /// Has only [`Scope::Support`](crate::authorization::Scope::Support), in the domain of the
+    /// group.
     DomainHelpdesk,
-    /// Has only [`Scope::Support`], in all domains.
+    /// Has only [`Scope::Support`](crate::authorization::Scope::Support), in all domains.
     ClusterHelpdesk,
 }
 
@@ -145,17 +144,6 @@ impl From<BareJid> for Member {
     }
 }
 
-impl From<AccountError> for GroupError {
-    /// Converts the error of a lock.
-    fn from(error: AccountError) -> Self {
-        if let AccountError::Store(error) = error {
-            Self::Store(error)
-        } else {
-            Self::Busy
-        }
-    }
-}
-
 impl Group {
     /// A group of this name whose members see each other.
     pub fn named(name: impl Into<String>) -> Self {
@@ -195,6 +183,12 @@ impl Group {
         };
         Err(GroupError::Invalid(problem))
     }
+
+    /// Whether an invitation can add a user. Nobody may gain a role by a link, and a directory sets
+    /// the members of its groups.
+    pub fn takes_invited_users(&self) -> bool {
+        self.role.is_none() && !self.is_from_directory
+    }
 }
 
 /// A valid name or id from any text: without control characters and outer spaces, and cut at
@@ -213,43 +207,5 @@ impl Options {
     /// grants only rooms and a role.
     pub fn shares_contacts(&self, members: usize) -> bool {
         members <= self.limits.roster_items_max
-    }
-
-    /// Whether a principal may create, change or remove a group with these settings, change its
-    /// members, or invite users to it.
-    ///
-    /// The principal must have everything that the group grants. For a change of settings, ask for
-    /// the old and the new ones.
-    pub fn may_change_group(&self, principal: Principal<'_>, id: &GroupId, group: &Group) -> bool {
-        let has_all = |target| {
-            let is_needed =
-                |scope: &Scope| scope.is_for_domain_admins() || matches!(target, Target::Cluster);
-            Scope::ALL
-                .into_iter()
-                .filter(is_needed)
-                .all(|scope| self.allows(principal, scope, target))
-        };
-        let has_role = match group.role {
-            None => true,
-            Some(Role::DomainAdmin | Role::DomainHelpdesk) => has_all(Target::Domain(&id.domain)),
-            Some(Role::Viewer | Role::ClusterAdmin | Role::ClusterHelpdesk) => {
-                has_all(Target::Cluster)
-            }
-        };
-        has_role
-            && self.allows(principal, Scope::Accounts, Target::Domain(&id.domain))
-            && group
-                .rooms
-                .iter()
-                .all(|room| self.may_grant_room(principal, room))
-    }
-
-    /// Whether a principal may let a group grant the membership of this room.
-    pub fn may_grant_room(&self, principal: Principal<'_>, room: &BareJid) -> bool {
-        self.allows(
-            principal,
-            Scope::Rooms,
-            Target::Domain(room.domain().as_str()),
-        )
     }
 }

@@ -4,9 +4,9 @@
 //! A revision is written after its data and read before it. So a read that overlaps a change is
 //! always followed by another read.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use super::live::Loaded;
+use super::live::{Loaded, differing};
 use super::stored::{self, GROUP_DOMAINS, GROUP_MEMBERS, GROUP_REVISIONS, read_member};
 use super::{Affected, GroupId, MemberList};
 use crate::accounts::AccountEnvironment;
@@ -119,17 +119,4 @@ async fn reload_changed(
         live.set_revision(&domain, revision);
     }
     Ok(())
-}
-
-/// The names whose revisions differ, or that only one map has.
-pub(crate) fn differing(
-    known: &BTreeMap<String, Vec<u8>>,
-    stored: &BTreeMap<String, Vec<u8>>,
-) -> BTreeSet<String> {
-    known
-        .keys()
-        .chain(stored.keys())
-        .filter(|name| known.get(*name) != stored.get(*name))
-        .cloned()
-        .collect()
 }

@@ -12,61 +12,19 @@ mod transient;
 use minidom::Element;
 
 use crate::machine::{Machine, SessionId, Step, Undo};
-use crate::options::HostKind;
 use crate::session::{Change, Session};
 use crate::stanza::{Condition, Stanza, StanzaError};
 use crate::store::Write;
 
+pub use crate::address_kind::AddressKind;
+pub use crate::feature_table::FEATURES;
 pub use budgets::Budgets;
 pub use event::{Event, HookPoint};
 pub use registry::{Features, Filter, Hooks, NodeChange, NodeHooks, Verdict};
 pub use responder::{AccountOrService, Handler, Requests, Responder};
 pub use room::{RelayRule, RoomCx, RoomEvent, RoomFilter, RoomHookPoint};
-pub use state::{FEATURES, FeatureChange, State, States};
+pub use state::{FeatureChange, State, States};
 pub use transient::Transient;
-
-/// The kind of address that a stanza is sent to.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum AddressKind {
-    /// A hosted domain.
-    Host,
-    /// The conference service of a hosted domain.
-    Rooms,
-    /// The publish-subscribe service of a hosted domain. A request that names a node goes to
-    /// that node instead.
-    PubSub,
-    /// The file upload service of a hosted domain.
-    Upload,
-    /// A local account. Its session answers.
-    Account,
-    /// A room; answered by the room.
-    Room,
-}
-
-impl AddressKind {
-    /// All kinds.
-    pub const ALL: [Self; 6] = [
-        Self::Host,
-        Self::Rooms,
-        Self::PubSub,
-        Self::Upload,
-        Self::Account,
-        Self::Room,
-    ];
-    /// The kinds of hosts: a domain and its services.
-    pub const HOSTS: [Self; 4] = [Self::Host, Self::Rooms, Self::PubSub, Self::Upload];
-}
-
-impl From<HostKind> for AddressKind {
-    fn from(kind: HostKind) -> Self {
-        match kind {
-            HostKind::Users => Self::Host,
-            HostKind::Rooms => Self::Rooms,
-            HostKind::PubSub => Self::PubSub,
-            HostKind::Upload => Self::Upload,
-        }
-    }
-}
 
 /// The specification that a feature implements.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

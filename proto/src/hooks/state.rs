@@ -14,17 +14,12 @@ use parking_lot::RwLock;
 use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use crate::feature_table::FEATURES;
 use crate::machine::ClusterTime;
 use crate::sasl::Hash;
 use crate::stanza::Stanza;
 use crate::store::catalogue::Damaged;
 use crate::store::{Query, Select, StoreError, Write};
-
-crate::store::table! {
-    /// The JSON of each stored [`State`], by its name.
-    pub FEATURES: Map<str, String> = "features", Codec::TEXT,
-    owner: Address, removal: Retire, moved: Yes, readers: None, damaged: Fail
-}
 
 /// The state of a feature for an account, a client or a room. It does not exist before its first
 /// change, and costs nothing until then.

@@ -7,9 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use super::tables::{Listing, ROOM_OCCUPANTS, ROOMS};
 use crate::machine::Timestamp;
 use crate::profile::USER_SEARCH;
-use crate::room::{Listing, ROOM_OCCUPANTS, ROOMS};
 use crate::store::{Key, Map, Store, StoreError};
 
 /// The index has this many characters of a word.

@@ -8,10 +8,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use super::tables::{ROOM_OCCUPANTS, ROOMS};
 use super::{COUNTED_MAX, LIST_ENTRIES, LIST_STATE, LIST_TERMS, entries, names, stored_count};
 use crate::machine::Timestamp;
 use crate::profile::USER_SEARCH;
-use crate::room::{ROOM_OCCUPANTS, ROOMS};
 use crate::store::catalogue::{self, Flag};
 use crate::store::{Codec, FieldRange, Key, Query, Store, StoreError, Write};
 

@@ -7,6 +7,7 @@
 mod entries;
 pub mod index;
 mod search;
+mod tables;
 #[cfg(test)]
 mod tests;
 
@@ -16,6 +17,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::entries::{Entry, Occupants, has_word};
 pub use self::search::{Filter, Matches, RoomFilter, Search};
+pub use self::tables::{ACCOUNTS, DISABLED, Listing, ROOM_OCCUPANTS, ROOMS};
 use crate::store::{FieldRange, Key, Query, Reply, Select, Store, StoreError, table};
 
 table! {

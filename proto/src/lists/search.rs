@@ -14,10 +14,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::entries::{self, Entry, RANK, address_of, has_word, rank};
-use super::{LIST_ENTRIES, LIST_TERMS, ListQuery, index, names};
-use crate::machine::{Read, Timestamp};
+use super::tables::{Listing, ROOMS};
+use super::{LIST_ENTRIES, LIST_TERMS, index, names};
+use crate::machine::Timestamp;
 use crate::profile::USER_SEARCH;
-use crate::room::{Listing, ROOMS};
 use crate::store::{FieldRange, Key, Reply, Select, Store, StoreError};
 
 /// The number of candidates that a search checks before it intersects its conditions.
@@ -108,12 +108,6 @@ struct Summary {
     /// The sort key up to which the matches are complete.
     cut_at: Option<String>,
     records: usize,
-}
-
-impl From<Search> for Read {
-    fn from(search: Search) -> Self {
-        Self::List(ListQuery::Search(Box::new(search)))
-    }
 }
 
 impl Search {

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Effect, Machine, Step, Then};
 use crate::accounts::{AccountError, AccountQuery, Operation, Outcome};
-use crate::lists::ListQuery;
+use crate::lists::{ListQuery, Search};
 use crate::push::DirectPush;
 use crate::rules::block_lists::ListEvent;
 use crate::runtime_settings::{NodeBroadcast, OnlineUsers};
@@ -46,6 +46,12 @@ impl From<Query> for Read {
 impl From<AccountQuery> for Read {
     fn from(query: AccountQuery) -> Self {
         Self::Accounts(query)
+    }
+}
+
+impl From<Search> for Read {
+    fn from(search: Search) -> Self {
+        Self::List(ListQuery::Search(Box::new(search)))
     }
 }
 

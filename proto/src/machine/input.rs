@@ -1,16 +1,14 @@
 //! The inputs that the cluster brings to entities. Each kind of entity handles
 //! those that concern it.
 
-use jid::BareJid;
 use serde::{Deserialize, Serialize};
 
+use super::sm_event::SmEvent;
 use super::{Incarnation, SessionId, SocketId, Timestamp};
-use crate::accounts::{Revocation, StateChange};
-use crate::remote_domain::Direction;
-use crate::session::SmEvent;
+use crate::order::{LostAddresses, Order};
 use crate::site::link::Cursor;
 use crate::site::{Partition, SiteId};
-use crate::stanza::{Stanza, StanzaError};
+use crate::stanza::Stanza;
 
 /// An input of an entity. A new variant goes before those that never cross links, because serde
 /// numbers these differently.
@@ -66,7 +64,7 @@ pub enum Input {
     /// An order of an administrator, or of another account's session.
     Order(Order),
     /// An input for the outbox of a log to another site.
-    Outbox(Box<crate::site::outbox::Input>),
+    Outbox(Box<crate::site::outbox_input::Input>),
     /// The stanzas of one answer, from one account or room to one client of this account. The
     /// client gets all of them or none.
     Bundle(Vec<Stanza>),
@@ -117,56 +115,25 @@ pub enum SessionRequest {
     Component,
 }
 
-/// Tells whether the session of an account, or a room, is lost.
-pub type LostAddresses = std::sync::Arc<dyn Fn(&BareJid) -> bool + Send + Sync>;
-
-/// An *order*: an input that is no stanza, but a command of the server itself.
+/// The side that sends stanzas on a connection between two servers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Order {
-    /// The account was removed: close every stream and forget it.
-    Remove,
-    /// Close every stream with `<not-authorized/>`.
-    EndStreams,
-    /// Close the stream of this resource, if it is bound.
-    EndResource(Box<str>),
-    /// The server of this remote domain cannot be reached.
-    Unreachable(Unreachable),
-    /// Clients have lost their access: end their sessions and their push registrations.
-    Revoke(Revocation),
-    /// This other account was removed: remove it from the roster and from all nodes. An external
-    /// domain erases the waiting messages of this account or room instead.
-    Forget(BareJid),
-    /// This device has invalidated its token to log out (XEP-0484 §3.6): end its
-    /// push registrations.
-    LogOut(String),
-    /// The account moves to another site, or the account or room is reloaded: end all sessions, so
-    /// that the clients return.
-    Relocate,
-    /// The archive of the account or room can exceed a limit: remove its oldest messages.
-    CheckArchive,
-    /// A message of another partition of this external domain.
-    Partition(Box<crate::external::partition::PartitionMessage>),
-    /// The account can have lost sessions: write their last events. See
-    /// [`crate::events::sessions`]. An external domain checks its
-    /// [stored stanzas](crate::external::stored) instead.
-    CheckSessions,
-    /// The account was disabled or enabled: read its state, and confirm this change.
-    CheckState(StateChange),
-    /// An account has returned from a backup: add it to the roster again.
-    RestoreContact(Box<crate::accounts::restored_contacts::RestoredContact>),
-    /// See [`crate::next`].
-    #[cfg(feature = "next-version")]
-    Steps(#[serde(with = "crate::wire::VariantSince::<{ crate::wire::NEXT }>")] u64),
+pub enum Direction {
+    /// Only the other server sends.
+    Inbound,
+    /// Only this local domain sends.
+    Outbound(Box<str>),
+    /// This local domain and the other server both send (XEP-0288).
+    Bidirectional(Box<str>),
 }
 
-/// Why a remote domain cannot be reached.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Unreachable {
-    /// The hosted domain that tried to connect.
-    pub from: Box<str>,
-    /// The error for the senders of waiting stanzas. `resource-constraint` concerns only the
-    /// [sender](super::Connect::sender) of the attempt.
-    pub error: StanzaError,
+impl Direction {
+    /// The local domain that sends.
+    pub(crate) fn sender(&self) -> Option<&str> {
+        match self {
+            Self::Inbound => None,
+            Self::Outbound(local) | Self::Bidirectional(local) => Some(local),
+        }
+    }
 }
 
 /// The entry that has brought an input from another site.

@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 use super::{Effect, Machine, Step, Then, ToSocket, unknown_outcome};
 use crate::hooks::FeatureChange;
 use crate::ns;
-use crate::session::Item;
+use crate::roster::Item;
 use crate::stanza::{IqType, Kind, Stanza};
 
 /// The record of an open request at the replica.

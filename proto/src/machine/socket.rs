@@ -5,18 +5,10 @@ use std::collections::VecDeque;
 use jid::BareJid;
 use serde::{Deserialize, Serialize};
 
-use super::{ClusterTime, Incarnation, SessionId};
+use super::{ClusterTime, SessionId};
+use crate::ids::SocketId;
 use crate::stanza::{Condition, Stanza, StanzaError};
-use crate::stream::StreamError;
-
-/// A connection on any node of the cluster.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct SocketId {
-    /// The incarnation of the node: unique in the cluster for all time.
-    pub node: Incarnation,
-    /// The number of the connection on that node.
-    pub number: u64,
-}
+use crate::xml::stream::StreamError;
 
 /// A request for a connection to another server.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -19,7 +19,7 @@ use crate::form::Form;
 use crate::hooks::Cx;
 use crate::ns;
 use crate::options::Options;
-use crate::outsiders::is_guest;
+use crate::sasl::is_guest;
 use crate::stanza::Stanza;
 use crate::xml::el;
 

@@ -10,10 +10,12 @@ mod budget;
 use std::time::Duration;
 
 use jid::{BareJid, Jid};
-use serde::{Deserialize, Serialize};
 
 use crate::external::partition::{Origin, PartitionMessage};
-use crate::external::{Change, Connection, ExternalDomain, NO_SOCKET, Protocol, partition, refuse};
+use crate::external::{
+    Change, Connection, ExternalDomain, NO_SOCKET, Protocol, partition, pings, refuse,
+};
+pub use crate::machine::Direction;
 use crate::machine::{
     ClusterTime, Connect, Effect, Env, Machine, Order, SessionId, SessionRequest, SocketId, Step,
     ToSocket, Unreachable,
@@ -21,8 +23,7 @@ use crate::machine::{
 use crate::options::RemoteKind;
 use crate::session::budget::Budget;
 use crate::stanza::{Condition, Stanza, StanzaError};
-use crate::stream::error::{StreamCondition, StreamError};
-use crate::stream::pings;
+use crate::xml::stream::{StreamCondition, StreamError};
 
 // queue: Attempts to reach another server | one for each pair of domains and partition | – | the first stanza after {BACKOFF_TIME} | Stanzas are refused meanwhile.
 
@@ -35,17 +36,6 @@ const RETRY_AGE_MAX: Duration = Duration::from_secs(60);
 /// The machine of a domain that another server serves.
 pub type RemoteDomain = ExternalDomain<Direction>;
 
-/// The side that sends stanzas on a connection between two servers.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Direction {
-    /// Only the other server sends.
-    Inbound,
-    /// Only this local domain sends.
-    Outbound(Box<str>),
-    /// This local domain and the other server both send (XEP-0288).
-    Bidirectional(Box<str>),
-}
-
 /// The state of a [`RemoteDomain`] that is not replicated.
 #[derive(Clone, Default)]
 pub struct ServerLimits {
@@ -55,16 +45,6 @@ pub struct ServerLimits {
     budget: Budget,
     /// The answers that the domain may send without a charge.
     free_answers: u32,
-}
-
-impl Direction {
-    /// The local domain that sends.
-    fn sender(&self) -> Option<&str> {
-        match self {
-            Self::Inbound => None,
-            Self::Outbound(local) | Self::Bidirectional(local) => Some(local),
-        }
-    }
 }
 
 impl Protocol for Direction {

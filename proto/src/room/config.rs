@@ -8,6 +8,8 @@ use super::settings::Settings;
 use crate::form::{Field, FieldKind, Form, FormKind, invalid_value};
 use crate::ns;
 use crate::options::{Limits, Options};
+use crate::room_defaults::INITIAL_HISTORY_MAX;
+pub use crate::room_defaults::{Defaults, PrivateMessages, Whois};
 use crate::stanza::{Condition, StanzaError};
 
 /// The maximum length of a name, description, language or password, in bytes.
@@ -16,8 +18,6 @@ pub(super) const TEXT_BYTES_MAX: usize = 4_096;
 /// The field for the length of the history. [`Settings`] has the room owner's
 /// choice under this name.
 pub(super) const HISTORY_FIELD: &str = "muc#maxhistoryfetch";
-/// The length of the history of a new room, and the built-in default of the service.
-pub(super) const INITIAL_HISTORY_MAX: usize = 50;
 
 crate::with_defaults! {
     /// The configuration of a room. It is stored as JSON, so fields can only be added.
@@ -32,27 +32,27 @@ crate::with_defaults! {
         /// The language of the conversation.
         pub lang: String,
         /// Whether the room remains after the last occupant has left.
-        pub persistent: bool = false,
+        pub persistent: bool = Defaults::BUILT_IN.persistent,
         /// Whether everybody can find the room, also outside its domain (`reach.rs`).
-        pub public: bool = true,
+        pub public: bool = Defaults::BUILT_IN.public,
         /// The password, if the room has one.
         #[serde(deserialize_with = "Option::deserialize")]
         pub password: Option<String>,
         /// Whether only members can enter.
-        pub members_only: bool = false,
+        pub members_only: bool = Defaults::BUILT_IN.members_only,
         /// Whether only occupants with voice can write.
-        pub moderated: bool = false,
+        pub moderated: bool = Defaults::BUILT_IN.moderated,
         /// The occupants who see real JIDs.
-        pub whois: Whois = Whois::Moderators,
+        pub whois: Whois = Defaults::BUILT_IN.whois,
         /// The maximum number of occupants. `None`: the limit of the service.
         #[serde(deserialize_with = "Option::deserialize")]
         pub occupants_max: Option<usize>,
         /// Whether participants can change the subject.
-        pub change_subject: bool = false,
+        pub change_subject: bool = Defaults::BUILT_IN.change_subject,
         /// Whether members can invite others to a members-only room.
-        pub allow_invites: bool = false,
+        pub allow_invites: bool = Defaults::BUILT_IN.allow_invites,
         /// The occupants who can send private messages.
-        pub private_messages: PrivateMessages = PrivateMessages::Anyone,
+        pub private_messages: PrivateMessages = Defaults::BUILT_IN.private_messages,
         /// The number of messages that new occupants get. It follows the room owner's choice and
         /// the settings of the service.
         pub history_max: usize = INITIAL_HISTORY_MAX,
@@ -61,118 +61,6 @@ crate::with_defaults! {
         /// The settings of features that are stored in the configuration.
         #[serde(skip)]
         pub settings: Settings,
-    }
-}
-
-/// The occupants who see real JIDs.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-#[allow(missing_docs)]
-pub enum Whois {
-    #[default]
-    Moderators,
-    Anyone,
-}
-
-/// The occupants who can send private messages.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-#[allow(missing_docs)]
-pub enum PrivateMessages {
-    #[default]
-    Anyone,
-    Participants,
-    Moderators,
-    None,
-}
-
-/// The initial configuration of new rooms, set by the operator. Owners can change it. Only
-/// `history_max` applies to existing rooms.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct Defaults {
-    /// Whether the room remains after the last occupant has left.
-    pub persistent: bool,
-    /// Whether the room is listed and can be found.
-    pub public: bool,
-    /// Whether only the users of its domain can find, enter and read the room, until an owner
-    /// makes it public. It also applies to new nodes of the publish-subscribe service.
-    pub domain_only: bool,
-    /// Whether only members can enter.
-    pub members_only: bool,
-    /// Whether only occupants with voice can write.
-    pub moderated: bool,
-    /// The occupants who see real JIDs.
-    pub whois: Whois,
-    /// Whether participants can change the subject.
-    pub change_subject: bool,
-    /// Whether members can invite others to a members-only room.
-    pub allow_invites: bool,
-    /// The occupants who can send private messages.
-    pub private_messages: PrivateMessages,
-    /// The number of messages that new occupants get.
-    pub history_max: usize,
-}
-
-impl Default for Defaults {
-    fn default() -> Self {
-        let config = Config::default();
-        Self {
-            persistent: config.persistent,
-            public: config.public,
-            domain_only: true,
-            members_only: config.members_only,
-            moderated: config.moderated,
-            whois: config.whois,
-            change_subject: config.change_subject,
-            allow_invites: config.allow_invites,
-            private_messages: config.private_messages,
-            history_max: config.history_max,
-        }
-    }
-}
-
-impl PrivateMessages {
-    const OPTIONS: [(&str, &str); 4] = [
-        ("anyone", "Anyone"),
-        ("participants", "Anyone with voice"),
-        ("moderators", "Moderators only"),
-        ("none", "Nobody"),
-    ];
-    const ALL: [Self; 4] = [
-        Self::Anyone,
-        Self::Participants,
-        Self::Moderators,
-        Self::None,
-    ];
-
-    pub(super) fn name(self) -> &'static str {
-        match self {
-            Self::Anyone => "anyone",
-            Self::Participants => "participants",
-            Self::Moderators => "moderators",
-            Self::None => "none",
-        }
-    }
-
-    pub(super) fn allow(self, role: Role) -> bool {
-        match self {
-            Self::Anyone => role >= Role::Visitor,
-            Self::Participants => role >= Role::Participant,
-            Self::Moderators => role >= Role::Moderator,
-            Self::None => false,
-        }
-    }
-}
-
-impl Whois {
-    const OPTIONS: [(&str, &str); 2] = [("moderators", "Moderators only"), ("anyone", "Anyone")];
-
-    pub(super) fn name(self) -> &'static str {
-        match self {
-            Self::Moderators => "moderators",
-            Self::Anyone => "anyone",
-        }
     }
 }
 
@@ -191,6 +79,16 @@ impl Config {
             allow_invites: rooms.allow_invites,
             private_messages: rooms.private_messages,
             ..Self::default()
+        }
+    }
+
+    /// Whether an occupant with this role can send private messages.
+    pub(super) fn allows_private_messages(&self, role: Role) -> bool {
+        match self.private_messages {
+            PrivateMessages::Anyone => role >= Role::Visitor,
+            PrivateMessages::Participants => role >= Role::Participant,
+            PrivateMessages::Moderators => role >= Role::Moderator,
+            PrivateMessages::None => false,
         }
     }
 

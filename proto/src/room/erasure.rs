@@ -8,7 +8,6 @@ use super::config::Config;
 use super::persist::StoredRoom;
 use super::{Change, ROOM, Room};
 use crate::archive::{ARCHIVE_SIZE, HISTORY};
-use crate::external::partition;
 use crate::hooks::RoomEvent;
 use crate::machine::{Effect, Machine, Order, Step};
 use crate::ns;
@@ -81,7 +80,11 @@ impl Room {
             if step.options.domain(domain).is_some() {
                 step.route(request.clone().with_to(user.clone()));
             } else if step.options.remote(domain).is_some() {
-                partitions.insert(partition::entity_for(user, Some(&request), step.options));
+                partitions.insert(crate::partition::entity_for(
+                    user,
+                    Some(&request),
+                    step.options,
+                ));
             }
         }
 

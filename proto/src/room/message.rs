@@ -331,7 +331,7 @@ impl Room {
         let Some(target) = self.occupants.by_nickname(nick) else {
             return step.refuse(&stanza, no_occupant());
         };
-        if !self.config.private_messages.allow(sender.role) {
+        if !self.config.allows_private_messages(sender.role) {
             let text = "You may not send private messages in this room.";
             return step.refuse(&stanza, Condition::Forbidden.text(text));
         }

@@ -16,6 +16,7 @@ pub mod admin;
 pub mod affiliations;
 mod anonymity;
 pub mod archived;
+mod archiving;
 mod backlog;
 mod bounces;
 mod broadcast;
@@ -66,17 +67,18 @@ use std::sync::OnceLock;
 use jid::{BareJid, FullJid, Jid};
 use serde::{Deserialize, Serialize};
 
+pub use crate::lists::{Listing, ROOM_OCCUPANTS, ROOMS};
 pub use broadcast::deliver;
 pub use creation::payload;
 pub use erasure::{erasure_writes, is_archived_by};
 pub(crate) use invite::report_direct_invitation;
 pub(crate) use leave::room_lost_presence;
-pub use persist::{AFFILIATIONS, Listing, MEMBERSHIPS, MOVED_ROOM, ROOM, ROOM_OCCUPANTS, ROOMS};
+pub use persist::{AFFILIATIONS, MEMBERSHIPS, MOVED_ROOM, ROOM};
 pub use quota::{PERSISTENT_ROOMS, QUOTA_REFERENCE};
 pub use stored_names::KEY_STATE;
 
 use crate::authorization::Requester;
-use crate::events::{self, journal};
+use crate::events::{self, heads, journal};
 use crate::hooks::state::StateKind;
 use crate::hooks::{
     FeatureChange, IqAnswer, RoomCx, RoomEvent, RoomFilter, States, Transient, UNANSWERED, Verdict,
@@ -274,7 +276,7 @@ impl Machine for Room {
         let heads = replies.next();
         let stored = self.read_stored(replies.collect());
         let heads = heads.map_or(Ok(()), |it| {
-            journal::restore(&mut self.features, self.address.as_str(), it)
+            heads::restore(&mut self.features, self.address.as_str(), it)
         });
 
         // A room with an unreadable stored value refuses everything except its destruction.
@@ -383,7 +385,7 @@ impl Machine for Room {
         self.note_takeover(step);
         // The unfinished writes that this node repeats can contain older journal heads, so the
         // current heads are written after them. The empty change makes this step replicated.
-        if let Some(heads) = journal::after_takeover(&self.address, &self.features, writes) {
+        if let Some(heads) = heads::after_takeover(&self.address, &self.features, writes) {
             self.commit(Change::InputRecorded, step);
             step.persist(heads);
         }

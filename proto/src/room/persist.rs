@@ -35,6 +35,7 @@ use crate::ended_rights::{EndedRights, Identity, Right};
 use crate::events::journal::JOURNAL_HEADS;
 use crate::hooks::{FEATURES, State};
 use crate::imported::IMPORTED;
+use crate::lists::{Listing, ROOMS};
 use crate::machine::{Env, Step, Suspension, Timestamp, answers};
 use crate::ns;
 use crate::profile::VCARD;
@@ -52,12 +53,6 @@ crate::store::table! {
     /// The persistent rooms that list an account as a member or more. Rooms write it.
     pub MEMBERSHIPS: Map<BareJid, ()> = "memberships", Codec::EMPTY,
     owner: Account, removal: Keep, moved: Copied, readers: None, damaged: Skip;
-    /// The persistent or public rooms of a conference domain.
-    pub ROOMS: Map<BareJid, Listing> = "rooms", Codec::JSON,
-    owner: Domain, removal: Erase, moved: Yes, readers: All, damaged: Skip, flags: [Indexed, Paged];
-    /// The number of occupants of each occupied open room.
-    pub ROOM_OCCUPANTS: Map<BareJid, crate::lists::Occupants> = "room-occupants", Codec::JSON,
-    owner: Domain, removal: Keep, moved: Yes, readers: All, damaged: Skip, backup: false, flags: [Indexed];
     /// The state of a room with its occupants while it moves. The entries together
     /// are one JSON text.
     pub MOVED_ROOM: Log<Vec<u8>> = "moved-room", Codec::BYTES,
@@ -72,28 +67,6 @@ const LISTED_CHARS_MAX: usize = 300;
 
 /// The number of log entries that are read on loading, independent of the configuration.
 const LOADED_MAX: usize = 1_000;
-
-/// An entry in the list of rooms ([`ROOMS`]), stored as JSON. All persistent rooms and all public
-/// temporary rooms have one.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Listing {
-    /// The display name; can be empty.
-    pub name: String,
-    /// Whether the room is listed.
-    pub public: bool,
-    /// Whether the room is listed only for the users of its domain.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub domain_only: bool,
-    /// The purpose of the room.
-    pub description: String,
-    /// The language of the conversation.
-    pub lang: String,
-    /// Whether everybody can enter without a password.
-    pub is_open: bool,
-    /// Whether only moderators see real addresses.
-    pub is_anonymous: bool,
-}
 
 /// The document of a persistent room, as JSON.
 #[derive(Default, Serialize, Deserialize)]
@@ -143,21 +116,19 @@ pub(super) struct PendingStoreRequests {
     pub(super) is_damaged: bool,
 }
 
-impl Listing {
-    /// The listing of a room with this configuration. Long texts are shortened, because a search
-    /// reads many entries.
-    pub(super) fn of(config: &Config, reach: Reach) -> Self {
-        let domain_only = reach.lists_in_domain(config);
-        let short = |text: &str| text.chars().take(LISTED_CHARS_MAX).collect();
-        Self {
-            name: short(&config.name),
-            public: config.public || domain_only,
-            domain_only,
-            description: short(&config.description),
-            lang: short(&config.lang),
-            is_open: !config.members_only && config.password.is_none(),
-            is_anonymous: config.whois == Whois::Moderators,
-        }
+/// The listing of a room with this configuration. Long texts are shortened, because a search
+/// reads many entries.
+pub(super) fn listing_of(config: &Config, reach: Reach) -> Listing {
+    let domain_only = reach.lists_in_domain(config);
+    let short = |text: &str| text.chars().take(LISTED_CHARS_MAX).collect();
+    Listing {
+        name: short(&config.name),
+        public: config.public || domain_only,
+        domain_only,
+        description: short(&config.description),
+        lang: short(&config.lang),
+        is_open: !config.members_only && config.password.is_none(),
+        is_anonymous: config.whois == Whois::Moderators,
     }
 }
 
@@ -571,7 +542,7 @@ impl Room {
         ROOMS.set(
             self.address.domain().as_str(),
             &self.address,
-            &Listing::of(config, reach),
+            &listing_of(config, reach),
         )
     }
 

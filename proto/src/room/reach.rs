@@ -8,11 +8,12 @@
 
 use super::affiliations::Affiliation;
 use super::config::Config;
-use super::persist::Listing;
+use super::persist::listing_of;
 use super::settings::Settings;
 use super::{Change, Room};
 use crate::authorization::Requester;
 use crate::form::{Field, Form, invalid_value};
+use crate::lists::Listing;
 use crate::machine::{Env, Machine, Step};
 use crate::options::Options;
 use crate::stanza::StanzaError;
@@ -180,6 +181,6 @@ impl Room {
 
     /// The room's entry in the list.
     pub(super) fn present_listing(&self) -> Listing {
-        Listing::of(&self.config, self.reach())
+        listing_of(&self.config, self.reach())
     }
 }

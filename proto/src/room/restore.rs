@@ -4,12 +4,13 @@ use jid::BareJid;
 use serde_json::Value;
 
 use super::config::Config;
-use super::persist::{Listing, ROOM, ROOMS, StoredRoom};
+use super::persist::{ROOM, StoredRoom, listing_of};
 use super::settings::Settings;
 use crate::archive::id_of_copy;
 use crate::ended_rights::Right;
 use crate::form::{Field, Form, FormKind};
 use crate::hooks::{State, States};
+use crate::lists::ROOMS;
 use crate::ns;
 use crate::options::Limits;
 use crate::stanza::{Stanza, StanzaError};
@@ -154,7 +155,7 @@ impl SavedRoom {
 
     /// The write of its entry in the list of rooms.
     pub fn listing_write(&self, address: &BareJid, states: &States) -> Write {
-        let listing = Listing::of(&self.0.config, settings(states).reach());
+        let listing = listing_of(&self.0.config, settings(states).reach());
         ROOMS.set(address.domain().as_str(), address, &listing)
     }
 }

@@ -9,7 +9,7 @@ use minidom::Element;
 use serde::Deserialize;
 
 use super::stanzas::is_from_foreign_room;
-use super::{Decision, of_incoming, of_outgoing, of_room};
+use super::{Decision, Rule, of_incoming, of_outgoing, of_room};
 use crate::classify::{Content, classify};
 use crate::groups::clean_name;
 use crate::hooks::Verdict;
@@ -18,9 +18,9 @@ use crate::ns;
 use crate::room::Room;
 use crate::session::{Session, SmEvent};
 use crate::stanza::{Condition, ErrorType, Facts, Kind, Stanza};
-use crate::stream::Profile;
 use crate::xml::limits::Limits;
 use crate::xml::reader::{Event, Reader};
+use crate::xml::stream::Profile;
 use crate::xml::{Build, el, writer};
 
 /// The internal child of a message that a filter has stopped.
@@ -233,44 +233,42 @@ fn read_children(xml: &[u8], limits: &Limits) -> Option<Vec<Element>> {
     }
 }
 
-impl Decision {
-    /// The rule that stops this stanza, or the first one that asks if a filter has stopped it.
-    pub(crate) fn refusing_rule(&self, stanza: &Stanza) -> Option<&super::Rule> {
-        let asking = self
-            .matches
-            .iter()
-            .map(|it| it.rule())
-            .find(|rule| rule.asks().is_some());
-        let is_stopped = || {
-            stanza
-                .child(STOPPED, ns::INSPECTION)
-                .is_some_and(|it| it.attr("how") != Some("wait"))
-        };
-        asking
-            .filter(|_| is_stopped())
-            .or_else(|| self.stopped_by())
-    }
+/// The rule that stops this stanza, or the first one that asks if a filter has stopped it.
+pub(crate) fn refusing_rule<'a>(decision: &'a Decision, stanza: &Stanza) -> Option<&'a Rule> {
+    let asking = decision
+        .matches
+        .iter()
+        .map(|it| it.rule())
+        .find(|rule| rule.asks().is_some());
+    let is_stopped = || {
+        stanza
+            .child(STOPPED, ns::INSPECTION)
+            .is_some_and(|it| it.attr("how") != Some("wait"))
+    };
+    asking
+        .filter(|_| is_stopped())
+        .or_else(|| decision.stopped_by())
+}
 
-    /// The verdict on a message that a filter has stopped.
-    pub(super) fn filter_verdict(&self, message: &Stanza) -> Option<Verdict> {
-        self.matches.iter().find_map(|it| it.rule().asks())?;
-        let stopped = message.child(STOPPED, ns::INSPECTION)?;
-        Some(Verdict::Refuse(
-            match (stopped.attr("how"), stopped.text()) {
-                (Some("drop"), _) => return Some(Verdict::Drop),
-                (Some("wait"), _) => {
-                    let text = "The server cannot check this message now. Please try again later.";
-                    Condition::ResourceConstraint
-                        .text(text)
-                        .of_type(ErrorType::Wait)
-                }
-                (_, reason) if reason.is_empty() => self.error(),
-                (_, reason) => Condition::PolicyViolation
-                    .text(reason)
-                    .of_type(ErrorType::Cancel),
-            },
-        ))
-    }
+/// The verdict on a message that a filter has stopped.
+pub(super) fn filter_verdict(decision: &Decision, message: &Stanza) -> Option<Verdict> {
+    decision.matches.iter().find_map(|it| it.rule().asks())?;
+    let stopped = message.child(STOPPED, ns::INSPECTION)?;
+    Some(Verdict::Refuse(
+        match (stopped.attr("how"), stopped.text()) {
+            (Some("drop"), _) => return Some(Verdict::Drop),
+            (Some("wait"), _) => {
+                let text = "The server cannot check this message now. Please try again later.";
+                Condition::ResourceConstraint
+                    .text(text)
+                    .of_type(ErrorType::Wait)
+            }
+            (_, reason) if reason.is_empty() => decision.error(),
+            (_, reason) => Condition::PolicyViolation
+                .text(reason)
+                .of_type(ErrorType::Cancel),
+        },
+    ))
 }
 
 #[cfg(test)]

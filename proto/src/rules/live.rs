@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use arc_swap::ArcSwap;
 use jid::{BareJid, Jid};
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::{ALL_DOMAINS, Rule, RuleList, TrafficKind};
 use crate::domains::DomainRef;
@@ -17,19 +17,24 @@ use crate::stanza::{Condition, ErrorType, Stanza, StanzaError};
 
 /// The rules of the cluster and of all domains as this node knows them. Clones share them.
 #[derive(Clone, Debug, Default)]
-pub struct LiveRules(pub(super) Arc<Shared>);
+pub struct LiveRules(Arc<Shared>);
 
 #[derive(Debug, Default)]
-pub(super) struct Shared {
+struct Shared {
     has_rules: AtomicBool,
     asks: AtomicBool,
     generation: AtomicU64,
     lists: ArcSwap<BTreeMap<String, Arc<RuleList>>>,
     /// The stored revision of each list that was read.
-    pub(super) revisions: Mutex<BTreeMap<String, Vec<u8>>>,
+    revisions: Mutex<BTreeMap<String, Vec<u8>>>,
 }
 
 impl LiveRules {
+    /// The stored revisions of the lists that this node has read.
+    pub(super) fn revisions(&self) -> MutexGuard<'_, BTreeMap<String, Vec<u8>>> {
+        self.0.revisions.lock()
+    }
+
     /// Whether no list has a rule. This is read for each stanza.
     #[inline]
     pub fn is_empty(&self) -> bool {
@@ -342,5 +347,24 @@ impl Decision {
         Condition::PolicyViolation
             .text(self.reason().to_owned())
             .of_type(ErrorType::Cancel)
+    }
+
+    pub(super) fn asks(&self, filter: &String) -> bool {
+        self.matches
+            .iter()
+            .any(|it| it.rule().asks() == Some(filter))
+    }
+
+    /// Adds the decision for a user who gets the stanza through a room. It can stop the stanza, or
+    /// ask further filters.
+    pub(super) fn and_indirect(mut self, mut other: Self) -> Self {
+        if self.stops() || other.stops() {
+            return self.and([other]);
+        }
+        other
+            .matches
+            .retain(|it| it.rule().asks().is_some_and(|filter| !self.asks(filter)));
+        self.matches.append(&mut other.matches);
+        self
     }
 }

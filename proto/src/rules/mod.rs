@@ -16,6 +16,7 @@ mod recorded;
 mod stanzas;
 mod stored;
 mod text;
+mod traffic;
 
 use jid::BareJid;
 use serde::{Deserialize, Serialize};
@@ -24,7 +25,7 @@ pub use self::index::RuleList;
 pub use self::live::{Decision, LiveRules, Match, Traffic};
 pub(crate) use self::recorded::groups_to_record;
 pub use self::stanzas::{against_inviter, of_incoming, of_outgoing, of_room};
-pub(crate) use self::stanzas::{of_external, of_service};
+pub(crate) use self::stanzas::{enforce, of_external, of_service};
 pub(crate) use self::stored::revoke;
 pub use self::stored::{RULE_REVISIONS, RULES, reload, replace, reverted, store, writes};
 use crate::groups::{GroupId, clean_name};

@@ -1,9 +1,11 @@
-//! The decisions on stanzas at accounts, rooms and external domains. Only [`Decision::enforce`]
+//! The decisions on stanzas at accounts, rooms and external domains. Only [`enforce`]
 //! counts or changes anything.
 
 use jid::Jid;
 
+use super::traffic::host_of;
 use super::{Action, Decision, Rule, Traffic, TrafficKind};
+use crate::author;
 use crate::classify::{Content, classify};
 use crate::domains::DomainRef;
 use crate::hooks::Verdict;
@@ -13,69 +15,6 @@ use crate::room::Room;
 use crate::room::affiliations::Affiliation;
 use crate::session::{Session, indirect_receivers};
 use crate::stanza::{Facts, Kind, MessageType, PresenceType, Stanza};
-use crate::{author, ns};
-
-impl<'a> Traffic<'a> {
-    /// The traffic of a stanza. `None`: the stanza lacks an address, or no rule exists.
-    pub fn of(stanza: &'a Stanza, options: &Options) -> Option<Self> {
-        use TrafficKind::{
-            Call, Groupchat, Invitation, Message, Presence, Request, Room, Subscription,
-        };
-        if options.rules.is_empty() {
-            return None;
-        }
-        let from = stanza.from.as_ref()?;
-        let to = stanza.to.as_ref()?;
-        let has = |facts| stanza.facts.intersects(facts);
-        let also = |kind: TrafficKind, is_so: bool| kind.bit() * u8::from(is_so);
-        let kinds = match stanza.kind {
-            Kind::Message(_)
-                if has(Facts::PUBSUB_EVENT)
-                    && from.is_bare()
-                    && classify(stanza).content == Content::Event =>
-            {
-                Presence.bit()
-            }
-            Kind::Message(kind) => {
-                Message.bit()
-                    | also(Groupchat, kind == MessageType::Groupchat)
-                    | also(Call, has(Facts::CALL))
-                    | also(Invitation, has(Facts::INVITE))
-            }
-            Kind::Iq(_) => {
-                Request.bit()
-                    | also(
-                        Call,
-                        stanza
-                            .payload
-                            .as_ref()
-                            .is_some_and(|it| *it.ns == *ns::JINGLE),
-                    )
-            }
-            Kind::Presence(_) if host_of(to, options) == Some(HostKind::Rooms) => Room.bit(),
-            Kind::Presence(
-                PresenceType::Available
-                | PresenceType::Unavailable
-                | PresenceType::Probe
-                | PresenceType::Error,
-            ) => Presence.bit() | also(Room, has(Facts::MUC | Facts::MUC_USER)),
-            Kind::Presence(_) => Subscription.bit(),
-        };
-        Some(Self {
-            from,
-            to,
-            kinds,
-            stanza: Some(stanza),
-            is_contact: None,
-            is_member: false,
-            room: None,
-        })
-    }
-}
-
-fn host_of(address: &Jid, options: &Options) -> Option<HostKind> {
-    options.host(address.domain().as_str())
-}
 
 /// Decides on a stanza that an account sends. An invitation through a room must also be permitted
 /// to each invited user.
@@ -304,92 +243,68 @@ fn first_or_stopping(decision: Decision, from: &Jid, host: Option<HostKind>) -> 
     }
 }
 
-impl Decision {
-    fn asks(&self, filter: &String) -> bool {
-        self.matches
-            .iter()
-            .any(|it| it.rule().asks() == Some(filter))
-    }
-
-    /// Adds the decision for a user who gets the stanza through a room. It can stop the stanza, or
-    /// ask further filters.
-    fn and_indirect(mut self, mut other: Self) -> Self {
-        if self.stops() || other.stops() {
-            return self.and([other]);
+/// Counts the matches, and gives the verdict for the stanza.
+///
+/// The end of a subscription and the leave from a room always pass, so that both sides agree. A
+/// rule removes their content.
+pub(crate) fn enforce(decision: &Decision, stanza: &mut Stanza, env: &Env<'_>) -> Verdict {
+    use PresenceType::{Available, Subscribe, Unavailable, Unsubscribe, Unsubscribed};
+    decision.count();
+    let of_rule = |rule: &Rule| {
+        if rule.action == Action::Refuse {
+            Verdict::Refuse(decision.error())
+        } else {
+            Verdict::Drop
         }
-        other
-            .matches
-            .retain(|it| it.rule().asks().is_some_and(|filter| !self.asks(filter)));
-        self.matches.append(&mut other.matches);
-        self
-    }
-
-    /// Counts the matches, and gives the verdict for the stanza.
-    ///
-    /// The end of a subscription and the leave from a room always pass, so that both sides agree. A
-    /// rule removes their content.
-    pub(crate) fn enforce(&self, stanza: &mut Stanza, env: &Env<'_>) -> Verdict {
-        use PresenceType::{Available, Subscribe, Unavailable, Unsubscribe, Unsubscribed};
-        self.count();
-        let of_rule = |rule: &Rule| {
-            if rule.action == Action::Refuse {
-                Verdict::Refuse(self.error())
-            } else {
-                Verdict::Drop
+    };
+    let Some(verdict) =
+        super::ask::filter_verdict(decision, stanza).or_else(|| decision.stopped_by().map(of_rule))
+    else {
+        return Verdict::Pass;
+    };
+    let [from, to] = [&stanza.from, &stanza.to].map(|it| host_of(it.as_ref()?, env.options));
+    let is_by_text = decision.stopped_by().is_some_and(|it| !it.text.is_empty());
+    let is_stopped_when_empty = |stanza: &mut Stanza| {
+        stanza.set_children([]);
+        Traffic::of(stanza, env.options).is_some_and(|it| it.decide(env.options).stops())
+    };
+    let gets_error = match (stanza.kind, to) {
+        (Kind::Presence(Unsubscribe | Unsubscribed), _)
+        | (Kind::Presence(Unavailable), Some(HostKind::Rooms)) => {
+            if !stanza.inner.is_empty() || to != Some(HostKind::Rooms) {
+                stanza.set_children([]);
+                stanza.id = None;
             }
-        };
-        let Some(verdict) = self
-            .filter_verdict(stanza)
-            .or_else(|| self.stopped_by().map(of_rule))
-        else {
             return Verdict::Pass;
-        };
-        let [from, to] = [&stanza.from, &stanza.to].map(|it| host_of(it.as_ref()?, env.options));
-        let is_by_text = self.stopped_by().is_some_and(|it| !it.text.is_empty());
-        let is_stopped_when_empty = |stanza: &mut Stanza| {
-            stanza.set_children([]);
-            Traffic::of(stanza, env.options).is_some_and(|it| it.decide(env.options).stops())
-        };
-        let gets_error = match (stanza.kind, to) {
-            (Kind::Presence(Unsubscribe | Unsubscribed), _)
-            | (Kind::Presence(Unavailable), Some(HostKind::Rooms)) => {
-                if !stanza.inner.is_empty() || to != Some(HostKind::Rooms) {
-                    stanza.set_children([]);
-                    stanza.id = None;
-                }
-                return Verdict::Pass;
-            }
-            // Only the status is forbidden, and the receiver must see the sender go offline.
-            (Kind::Presence(Unavailable), _) if is_by_text => {
-                return if is_stopped_when_empty(stanza) {
-                    Verdict::Drop
-                } else {
-                    Verdict::Pass
-                };
-            }
-            (Kind::Presence(Available), _) if stanza.facts.contains(Facts::MUC) => true,
-            // A forbidden nickname gets an error, and a forbidden status does not.
-            (Kind::Presence(Available), Some(HostKind::Rooms)) if is_by_text => {
-                is_stopped_when_empty(&mut stanza.clone())
-            }
-            (Kind::Presence(kind), _) => kind == Subscribe,
-            // A room removes an occupant who answers a message with an error (XEP-0045 §18.1.2).
-            (Kind::Message(kind), Some(HostKind::Users))
-                if from != to
-                    && (kind == MessageType::Groupchat
-                        || stanza.facts.intersects(Facts::MUC_USER | Facts::AUTHOR)) =>
-            {
-                false
-            }
-            _ => !matches!(classify(stanza).content, Content::Typing | Content::Event),
-        };
-        match verdict {
-            // Each request needs an answer (RFC 6120 §8.2.3).
-            Verdict::Drop if stanza.is_request() => {
-                Verdict::Refuse(crate::hooks::UNANSWERED.into())
-            }
-            Verdict::Refuse(error) if gets_error => Verdict::Refuse(error),
-            _ => Verdict::Drop,
         }
+        // Only the status is forbidden, and the receiver must see the sender go offline.
+        (Kind::Presence(Unavailable), _) if is_by_text => {
+            return if is_stopped_when_empty(stanza) {
+                Verdict::Drop
+            } else {
+                Verdict::Pass
+            };
+        }
+        (Kind::Presence(Available), _) if stanza.facts.contains(Facts::MUC) => true,
+        // A forbidden nickname gets an error, and a forbidden status does not.
+        (Kind::Presence(Available), Some(HostKind::Rooms)) if is_by_text => {
+            is_stopped_when_empty(&mut stanza.clone())
+        }
+        (Kind::Presence(kind), _) => kind == Subscribe,
+        // A room removes an occupant who answers a message with an error (XEP-0045 §18.1.2).
+        (Kind::Message(kind), Some(HostKind::Users))
+            if from != to
+                && (kind == MessageType::Groupchat
+                    || stanza.facts.intersects(Facts::MUC_USER | Facts::AUTHOR)) =>
+        {
+            false
+        }
+        _ => !matches!(classify(stanza).content, Content::Typing | Content::Event),
+    };
+    match verdict {
+        // Each request needs an answer (RFC 6120 §8.2.3).
+        Verdict::Drop if stanza.is_request() => Verdict::Refuse(crate::hooks::UNANSWERED.into()),
+        Verdict::Refuse(error) if gets_error => Verdict::Refuse(error),
+        _ => Verdict::Drop,
     }
 }

@@ -156,7 +156,7 @@ pub async fn reload(host: &impl AccountEnvironment) -> Result<BTreeSet<String>, 
     let live = &host.options().rules;
     let mut lists = vec![];
     let revisions = BTreeMap::from_iter(RULE_REVISIONS.all(CLUSTER).read(host).await?);
-    let owners = crate::groups::differing(&live.0.revisions.lock(), &revisions);
+    let owners = crate::groups::differing(&live.revisions(), &revisions);
     for owner in &owners {
         let compile = |json: &[u8]| RuleList::new(owner, serde_json::from_slice(json).ok()?).ok();
         let stored = RULES.raw().get(CLUSTER, owner).read(host).await?;
@@ -168,6 +168,6 @@ pub async fn reload(host: &impl AccountEnvironment) -> Result<BTreeSet<String>, 
     if !lists.is_empty() {
         live.set(lists);
     }
-    *live.0.revisions.lock() = revisions;
+    *live.revisions() = revisions;
     Ok(owners)
 }

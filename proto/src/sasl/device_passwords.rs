@@ -10,7 +10,8 @@ use jid::Jid;
 use serde::{Deserialize, Serialize};
 use subtle::ConstantTimeEq;
 
-use super::credentials::{Credentials, Hash, Keys};
+use super::credentials::{Credentials, Keys};
+use crate::hash::Hash;
 use crate::machine::Timestamp;
 
 /// The number of device passwords that a user can create.

@@ -8,18 +8,19 @@ mod scram;
 use jid::{BareJid, Jid};
 
 use super::bearer::{BearerCheck, BearerSupport, is_jwt};
-use super::credentials::{Credentials, Derivation, Derived, Hash, PasswordCheck, prepare};
+use super::credentials::{Credentials, Derivation, Derived, PasswordCheck, prepare};
 use super::device_passwords::{self, DevicePassword};
 use super::failure::{Failure, Refusal};
+use super::guests::GUEST_MARK;
 use super::mechanism::Mechanism;
+use super::provider::Capabilities;
 use super::scram::{AwaitingProof, ClientFirst};
 use super::tokens::{ClientTokens, TokenOwner, TokenRequest};
 use super::upgrade::{NewKeys, Upgrade};
 use super::verifier::{Verifier, WantedVerifier};
-use crate::accounts::Capabilities;
+use crate::hash::Hash;
 use crate::imported::Imported;
 use crate::machine::Timestamp;
-use crate::outsiders::GUEST_MARK;
 use crate::store::StoreError;
 use crate::stream::TlsInfo;
 

@@ -1,8 +1,6 @@
 //! The SASL mechanisms, strongest first, and the streams that offer them.
 
-use super::bearer::BearerSupport;
-use super::credentials::Hash;
-use crate::options::Domain;
+use crate::hash::Hash;
 use crate::stream::Channel;
 
 /// A SASL mechanism.
@@ -121,31 +119,6 @@ impl Mechanism {
         Self::ALL
             .into_iter()
             .find(|mechanism| mechanism.name() == name)
-    }
-
-    /// Whether clients can use the mechanism on this channel at this domain.
-    pub fn is_offered(self, channel: &Channel, domain: &Domain) -> bool {
-        let tls = match channel {
-            // No mechanism is offered before STARTTLS (RFC 6120 §5.3.1).
-            Channel::Clear => return false,
-            Channel::Plain => None,
-            Channel::Tls(tls_info) => tls_info.as_deref(),
-        };
-        match self {
-            _ if domain.anonymous_only => self == Self::Anonymous,
-            Self::External => {
-                tls.is_some_and(|tls_info| !tls_info.identities_at(&domain.name).is_empty())
-            }
-            Self::Scram { bound: true, .. } => {
-                tls.is_some_and(|tls_info| tls_info.bindings().next().is_some())
-            }
-            Self::Token(Some(binding)) => {
-                tls.is_some_and(|tls_info| tls_info.bindings().any(|(name, _)| name == binding))
-            }
-            Self::Scram { bound: false, .. } | Self::Plain | Self::Token(None) => true,
-            Self::OAuthBearer => domain.provider.bearer != BearerSupport::None,
-            Self::Anonymous => domain.anonymous,
-        }
     }
 
     /// Whether the mechanism is offered on other channels, but not on this one.

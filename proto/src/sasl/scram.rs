@@ -3,10 +3,11 @@
 use base64::{Engine, engine::general_purpose::STANDARD};
 use subtle::ConstantTimeEq;
 
-use super::credentials::{Hash, Keys};
+use super::credentials::Keys;
 use super::device_passwords::DevicePassword;
 use super::exchange::SaslContext;
 use super::failure::Failure;
+use crate::hash::Hash;
 
 /// The maximum length of a client's nonce.
 const NONCE_BYTES_MAX: usize = 512;

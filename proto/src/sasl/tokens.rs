@@ -11,10 +11,11 @@ use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use serde::{Deserialize, Serialize};
 use subtle::ConstantTimeEq;
 
-use super::credentials::{Credentials, Hash};
+use super::credentials::Credentials;
 use super::device_passwords;
 use super::failure::{Failure, Refusal};
 use super::mechanism::Mechanism;
+use crate::hash::Hash;
 use crate::machine::Timestamp;
 use crate::store::{Write, table};
 

@@ -6,8 +6,9 @@
 use serde_json::{Map, Value};
 use subtle::ConstantTimeEq;
 
-use super::credentials::{Credentials, Hash, Keys};
+use super::credentials::{Credentials, Keys};
 use super::failure::Failure;
+use crate::hash::Hash;
 
 /// The hash of the client's task.
 const HASH: Hash = Hash::Sha512;

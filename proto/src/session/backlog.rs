@@ -1,10 +1,10 @@
 //! Flow control for the [backlog](crate::site) of another site. Its stanzas can arrive much faster
 //! than a client reads.
 //!
-//! Each stanza arrives as an [entry](crate::site::entry) in this site's inbox (`site/inbox.rs`),
-//! which routes only a limited number of unconfirmed entries. Messages for a slow client wait in
-//! the offline store. Other stanzas cannot wait there, so the session confirms their entries late,
-//! and the inbox slows down.
+//! Each stanza arrives as an [entry](crate::site::entry) in this site's
+//! [inbox](crate::site::inbox), which routes only a limited number of unconfirmed entries. Messages
+//! for a slow client wait in the offline store. Other stanzas cannot wait there, so the session
+//! confirms their entries late, and the inbox slows down.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -31,8 +31,8 @@ use crate::options::Limits;
 use crate::stanza::{
     Condition, ErrorType, Facts, IqType, Kind, MessageType, PresenceType, Stanza, StanzaError,
 };
-use crate::stream::error::{StreamCondition, StreamError};
 use crate::token_bucket::{Rate, TokenBucket};
+use crate::xml::stream::{StreamCondition, StreamError};
 
 const MINUTE: Duration = Duration::from_secs(60);
 /// The burst size of the budget for work, as the time in which the budget recovers.

@@ -9,7 +9,7 @@ use jid::FullJid;
 use super::{Resource, Session};
 use crate::machine::{ClusterTime, Env, Step};
 use crate::sasl::device_passwords::id_of;
-use crate::stream::error::{StreamCondition, StreamError};
+use crate::xml::stream::{StreamCondition, StreamError};
 
 /// A client that leaves a stanza unacknowledged for this long counts as silent.
 const SILENCE: Duration = Duration::from_secs(5);

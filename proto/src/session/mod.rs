@@ -11,6 +11,8 @@
 //! stanzas (`pacing.rs`).
 
 mod apply;
+mod archiving;
+pub mod attention;
 mod backlog;
 pub mod bounces;
 pub(crate) mod budget;
@@ -64,8 +66,8 @@ use jid::{BareJid, Jid};
 use serde::{Deserialize, Serialize};
 
 use crate::archive::ARCHIVE;
-use crate::events::journal::{self, JOURNAL_HEADS};
-use crate::events::sessions;
+use crate::events::journal::JOURNAL_HEADS;
+use crate::events::{heads, sessions};
 use crate::hooks::state::StateKind;
 use crate::hooks::{Cx, Event, FEATURES, FeatureChange, States};
 use crate::machine::{
@@ -79,6 +81,7 @@ use crate::sm_queue::{Detached, SmQueue, UnackedStanza};
 use crate::stanza::Stanza;
 use crate::store::{Page, Query, Reply, StoreError};
 
+pub use crate::machine::SmEvent;
 pub use erasure::erasure_writes;
 pub use excerpt::Excerpt;
 pub use guests::indirect_receivers;
@@ -90,7 +93,6 @@ pub use queued_messages::QueuedMessages;
 pub use removal::Generation;
 pub use resources::Resource;
 pub use roster::{Item, Roster};
-pub use stream_management::SmEvent;
 use transient::TransientState;
 pub use unloaded::Unloaded;
 
@@ -315,7 +317,7 @@ impl Machine for Session {
         self.features.restore(owner, states.into_map()?)?;
         // A journal is a receiver of events that are chained by hashes. Its head is the
         // account's newest link.
-        journal::restore(&mut self.features, owner, heads)?;
+        heads::restore(&mut self.features, owner, heads)?;
 
         self.restore_credentials(&account);
         Ok(())
@@ -448,7 +450,7 @@ impl Machine for Session {
 
         // The repeated writes can contain older heads of the journals, so the current heads are
         // written after them.
-        if let Some(heads) = journal::after_takeover(&self.address, &self.features, writes) {
+        if let Some(heads) = heads::after_takeover(&self.address, &self.features, writes) {
             self.commit(Change::InputRecorded, step);
             step.persist(heads);
         }

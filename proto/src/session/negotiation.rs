@@ -5,16 +5,15 @@ use minidom::Element;
 use serde::{Deserialize, Serialize};
 
 use super::resources::BindRequest;
+use super::stream_management::{enabled, failed, parse_enable};
 use super::{Session, SmEvent};
 use crate::archive::ARCHIVE;
 use crate::hooks::{AddressKind, Cx, FeatureChange, State};
 use crate::machine::{Machine, SessionId, SocketId, Step, ToSocket};
 use crate::stanza::Condition;
 use crate::store::Page;
-use crate::stream::StreamError;
-use crate::stream::error::StreamCondition;
-use crate::stream::management::{enabled, failed, parse_enable};
 use crate::write_queue::QueueState;
+use crate::xml::stream::{StreamCondition, StreamError};
 use crate::xml::{self, Build, el, writer};
 use crate::{archive, ns};
 

@@ -18,7 +18,7 @@ use crate::pubsub::{self, Nodes};
 use crate::sasl::Credentials;
 use crate::site::Location;
 use crate::stanza::{PresenceType, Stanza};
-use crate::stream::error::{StreamCondition, StreamError};
+use crate::xml::stream::{StreamCondition, StreamError};
 
 /// The generation of an account: see [`Credentials::generation`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -169,7 +169,7 @@ impl Session {
                 .resource(sid)
                 // A revocation can be limited to one device, and can spare one session or the
                 // sessions that began after it.
-                .is_some_and(|client| revocation.ends(client, step.date))
+                .is_some_and(|client| client.is_revoked_by(revocation, step.date))
             {
                 self.refuse_deferred(sid, step);
                 self.end(sid, reason.clone(), step);

@@ -5,16 +5,16 @@ use serde::{Deserialize, Serialize};
 
 use super::pacing::belongs_to;
 use super::{Change, Session, stream_management};
-use crate::accounts::AccountQuery;
+use crate::accounts::{AccountQuery, Revocation};
 use crate::hooks::{Event, States};
 use crate::machine::{
-    Env, Machine, SessionId, SessionRequest, SocketId, Step, ToSocket, store_error,
+    Env, Machine, SessionId, SessionRequest, SocketId, Step, Timestamp, ToSocket, store_error,
 };
 use crate::pubsub::Nodes;
 use crate::sm_queue::{SmQueue, is_ahead};
 use crate::stanza::{Condition, Stanza, StanzaError};
-use crate::stream::error::{StreamCondition, StreamError};
 use crate::write_queue::QueueState;
+use crate::xml::stream::{StreamCondition, StreamError};
 
 /// Memory of nodes that counts as one record, in bytes.
 const RECORD_BYTES: usize = 64;
@@ -91,6 +91,16 @@ impl Resource {
     /// A client without stream management gets none once its stream is closing.
     pub fn wants_messages(&self) -> bool {
         self.is_available() && self.priority >= 0 && !self.is_closing()
+    }
+
+    /// Whether a revocation ends this session. A session that began after `date` has its number
+    /// from a wrong clock, and ends too.
+    pub fn is_revoked_by(&self, revocation: &Revocation, date: Timestamp) -> bool {
+        revocation.covers(Some(self.jid.resource().as_str()))
+            && revocation.except != Some(self.sid)
+            && revocation.until.is_none_or(|until| {
+                self.sid.started_at() <= until || crate::archive::is_ahead(self.sid.0, date)
+            })
     }
 }
 

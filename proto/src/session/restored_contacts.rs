@@ -7,8 +7,8 @@
 
 use super::{Generation, Session};
 use crate::accounts::PendingOrder;
-use crate::accounts::restored_contacts::RestoredContact;
 use crate::machine::Step;
+use crate::order::RestoredContact;
 use crate::stanza::{PresenceType, Stanza};
 
 impl Session {

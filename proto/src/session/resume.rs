@@ -10,16 +10,17 @@
 use std::time::Duration;
 
 use super::closing::Closing;
-use super::stream_management::{self, ExpiredResource, GUEST_SEPARATOR, SmEvent};
+use super::stream_management::{self, ExpiredResource, GUEST_SEPARATOR};
 use super::{Change, Session, pacing};
 use crate::hooks::{Event, FeatureChange, Responder};
 use crate::machine::{
-    ClusterTime, Incarnation, Machine, SessionId, SocketId, Step, Timestamp, ToSocket, millis,
+    ClusterTime, Incarnation, Machine, SessionId, SmEvent, SocketId, Step, Timestamp, ToSocket,
+    millis,
 };
 use crate::sasl::device_passwords::{ID_START, id_of};
 use crate::sm_queue::{self, AckTooHigh, Detached, SmQueue, UnackedStanza};
 use crate::stanza::{Facts, Kind, Stanza};
-use crate::stream::error::{StreamCondition, StreamError};
+use crate::xml::stream::{StreamCondition, StreamError};
 
 /// Timeouts of at least this length get up to 10 % jitter, so that sessions lost together do
 /// not expire together.

@@ -1,60 +1,21 @@
-//! The events of managed streams (XEP-0198), and the ids by which clients resume them.
+//! The elements that enable a managed stream (XEP-0198), and the ids by which clients resume it.
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use jid::BareJid;
+use minidom::Element;
 use serde::{Deserialize, Serialize};
 use subtle::ConstantTimeEq;
 
 use crate::machine::{ClusterTime, SessionId};
+use crate::ns;
 use crate::sasl::Hash;
 use crate::sasl::device_passwords::ID_START;
-use crate::stanza::Stanza;
+use crate::session::SmEvent;
+use crate::stanza::Condition;
+use crate::xml::{Build, el};
 
 /// Separates the parts of a guest's resumption id. No other id contains it.
 pub(super) const GUEST_SEPARATOR: char = '.';
-
-/// An event of a managed client, in the order of its stream.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum SmEvent {
-    /// The client requests stream management.
-    Enable {
-        /// Whether the client wants to resume.
-        resume: bool,
-        /// The requested time limit for resumption, in seconds.
-        max: Option<u32>,
-    },
-    /// A stanza and its number.
-    Stanza(u32, Stanza),
-    /// The connection has handled the stanza with this number, and has produced this answer.
-    Answered(u32, Option<Stanza>),
-    /// The client has handled the server's stanzas up to that number.
-    Acked(u32),
-    /// The client requests an acknowledgement. The connection has read this number of its stanzas.
-    AckRequested(u32),
-    /// Whether the client is in use (XEP-0352). Clients without stream management send this too.
-    Active(bool),
-    /// All stanzas before [`ToSocket::ReportWritten`](crate::machine::ToSocket::ReportWritten) with
-    /// this id were written to the connection. Clients without stream management report this too.
-    Written(u64),
-    /// The stream is about to end. Its connection waits until this event and all earlier ones are
-    /// safe.
-    Closing,
-}
-
-impl SmEvent {
-    /// The number of the last stanza before this event, if the event tells it.
-    pub fn earlier_stanza(&self) -> Option<u32> {
-        match self {
-            Self::Stanza(number, _) | Self::Answered(number, _) => Some(number.wrapping_sub(1)),
-            Self::AckRequested(number) => Some(*number),
-            Self::Enable { .. }
-            | Self::Acked(_)
-            | Self::Active(_)
-            | Self::Written(_)
-            | Self::Closing => None,
-        }
-    }
-}
 
 /// An expired resource, so that its client can still learn which stanzas were handled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -107,6 +68,43 @@ pub fn parse_resumption_id(id: &str) -> Option<(SessionId, u64)> {
         SessionId(u64::try_from(both >> 64).ok()?),
         u64::try_from(both & u128::from(u64::MAX)).ok()?,
     ))
+}
+
+/// Reads `<enable/>`.
+pub(crate) fn parse_enable(element: &Element) -> Option<SmEvent> {
+    let resume = match element.attr("resume") {
+        None | Some("false" | "0") => false,
+        Some("true" | "1") => true,
+        Some(_) => return None,
+    };
+
+    let max = match element.attr("max").map(str::trim) {
+        None => None,
+        Some(max) if !max.is_empty() && max.bytes().all(|byte| byte.is_ascii_digit()) => {
+            Some(max.parse().unwrap_or(u32::MAX))
+        }
+        Some(_) => return None,
+    };
+
+    Some(SmEvent::Enable { resume, max })
+}
+
+/// The answer to a client whose stream is managed from now on. With an id, the session can be
+/// resumed within this number of seconds.
+pub(crate) fn enabled(id: Option<String>, max: u32) -> Element {
+    let resume = id.is_some().then_some("true");
+    let max = id.is_some().then(|| max.to_string());
+
+    el("enabled", ns::SM)
+        .with_some("resume", resume)
+        .with_some("id", id)
+        .with_some("max", max)
+}
+
+/// Builds `<failed/>`, with the number of the client's handled stanzas if it is known.
+pub(crate) fn failed(h: Option<u32>, condition: Condition) -> Element {
+    let failed = el("failed", ns::SM).with_some("h", h.map(|h| h.to_string()));
+    failed.child(el(condition.name(), ns::STANZAS))
 }
 
 #[cfg(test)]

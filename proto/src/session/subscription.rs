@@ -1,6 +1,6 @@
 //! The subscription state machine of RFC 6121 §3 and appendix A, as pure functions.
 
-use crate::stanza::PresenceType;
+pub use crate::roster::Verb;
 
 /// The subscription state between a user and a contact (RFC 6121 §A.1), with pre-approval (§3.4).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -17,16 +17,6 @@ pub struct State {
     pub approved: bool,
 }
 
-/// The four presence types that manage subscriptions.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-#[allow(missing_docs)]
-pub enum Verb {
-    Subscribe,
-    Subscribed,
-    Unsubscribe,
-    Unsubscribed,
-}
-
 /// The result of one subscription stanza.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Step {
@@ -36,22 +26,6 @@ pub struct Step {
     pub is_forwarded: bool,
     /// Whether the user's server answers `subscribed` by itself (RFC 6121 §3.1.3, §3.4.2).
     pub approves: bool,
-}
-
-impl Verb {
-    /// The verb of a presence type, if it manages subscriptions.
-    pub fn of(kind: PresenceType) -> Option<Self> {
-        match kind {
-            PresenceType::Subscribe => Some(Self::Subscribe),
-            PresenceType::Subscribed => Some(Self::Subscribed),
-            PresenceType::Unsubscribe => Some(Self::Unsubscribe),
-            PresenceType::Unsubscribed => Some(Self::Unsubscribed),
-            PresenceType::Available
-            | PresenceType::Unavailable
-            | PresenceType::Probe
-            | PresenceType::Error => None,
-        }
-    }
 }
 
 impl State {

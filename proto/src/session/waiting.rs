@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::offline::{OFFLINE, WAITING};
 use super::resume::with_delay;
-use super::{Change, Session};
+use super::{Change, Session, attention};
 use crate::classify::classify;
 use crate::machine::{Machine, Step};
 use crate::sm_queue::{SmQueue, UnackedStanza};
@@ -65,7 +65,7 @@ impl Session {
     ) {
         let message = |(index, queued): (usize, &UnackedStanza)| {
             let stanza = Some(&queued.stanza).filter(|it| matches!(it.kind, Kind::Message(_)))?;
-            let original = classify(stanza).carbon_original(self);
+            let original = attention::carbon_original(classify(stanza), self);
             let date = step.clocks().date_of(queued.at);
             let domain = self.address.domain().as_str();
             let original = original.unwrap_or_else(|| stanza.clone());

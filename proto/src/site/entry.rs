@@ -12,8 +12,9 @@ use muster_ids::Slot;
 use serde::{Deserialize, Serialize};
 
 use super::SiteId;
-use crate::machine::{Order, Timestamp};
+use crate::machine::Timestamp;
 use crate::options::Options;
+use crate::order::Order;
 use crate::registries::Registries;
 use crate::stanza::{
     Condition, ErrorType, Facts, Kind, MessageType, PresenceType, Stanza, StanzaError,

@@ -9,13 +9,16 @@ pub mod attempts;
 pub mod copy;
 pub mod entry;
 pub mod greeting;
+pub mod held;
 pub mod homes;
 pub mod inbox;
 pub mod link;
 #[cfg(test)]
 mod link_tests;
 pub mod membership;
+pub mod move_data;
 pub mod outbox;
+pub(crate) mod outbox_input;
 pub mod reads;
 pub mod receipts;
 pub mod repair;
@@ -33,6 +36,7 @@ use serde::{Deserialize, Serialize};
 pub use self::homes::{HomeRegistry, Location};
 pub use self::link::LinkLimits;
 pub use self::table::{Site, SiteTable};
+use crate::registries::Registries;
 
 /// The maximum number of sites, including removed ones.
 pub const SITES_MAX: usize = 64;
@@ -136,4 +140,16 @@ impl Sites {
 
 fn bit(site: SiteId) -> u64 {
     1_u64.checked_shl(site.0.into()).unwrap_or(0)
+}
+
+impl Registries {
+    /// The name of a site, or of this site for `None`. A cluster without sites
+    /// has the name `local`.
+    pub fn site_name(&self, site: impl Into<Option<SiteId>>) -> String {
+        let table = self.sites.table();
+        table
+            .as_ref()
+            .map_or("local", |table| table.name(site.into().unwrap_or(table.me)))
+            .to_owned()
+    }
 }

@@ -13,7 +13,7 @@ use crate::archive::{ARCHIVE, HISTORY};
 use crate::events::{self, EVENTS};
 use crate::machine::{Arrival, Effect, Machine};
 use crate::session::offline::OFFLINE;
-use crate::site::homes::held::MOVE_HELD;
+use crate::site::held::MOVE_HELD;
 use crate::store::{Map, Select, Write, table};
 
 table! {

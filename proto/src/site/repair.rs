@@ -15,8 +15,8 @@ use std::time::Duration;
 use jid::Jid;
 
 use super::{Location, SiteId};
-use crate::machine::LostAddresses;
 use crate::options::Options;
+use crate::order::LostAddresses;
 use crate::stanza::{Kind, PresenceType, Stanza};
 
 crate::store::table! {

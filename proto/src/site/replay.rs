@@ -9,7 +9,7 @@ use super::Sites;
 use super::entry::{Content, is_account};
 use crate::machine::Timestamp;
 use crate::options::Options;
-use crate::session::subscription::Verb;
+use crate::roster::Verb;
 use crate::stanza::{Kind, MessageType, Stanza};
 
 /// Whether this receiver needs the replay of a stanza. Components and other servers have lost

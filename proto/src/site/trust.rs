@@ -9,8 +9,8 @@ use jid::{BareJid, Jid};
 use super::SiteId;
 use super::entry::{Content, FANOUT_BYTES_MAX, is_account};
 use super::homes::{HomeEntry, HomeState};
-use crate::machine::Order;
 use crate::options::{HostKind, Options};
+use crate::order::Order;
 use crate::stanza::{IqType, Kind, MessageType, PresenceType, Stanza};
 
 /// A stanza of a branch can have this multiple of `limits.stanza_bytes_max`, because escapes and

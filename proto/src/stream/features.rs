@@ -6,6 +6,7 @@ use super::{Channel, Peer, State, Stream, register, tasks};
 use crate::machine::Env;
 use crate::ns;
 use crate::options::Domain;
+use crate::sasl::bearer::BearerSupport;
 use crate::sasl::{Hash, Mechanism};
 use crate::xml::{Build, el};
 
@@ -70,7 +71,7 @@ impl Stream {
             (Mechanism::Scram { hash, .. }, _) => is_common(hash).unwrap_or(*hash != Hash::Sha512),
             _ => true,
         };
-        let is_offered = |mechanism: &Mechanism| mechanism.is_offered(&self.channel, domain);
+        let is_offered = |mechanism: &Mechanism| is_offered_on(*mechanism, &self.channel, domain);
 
         Mechanism::ALL
             .into_iter()
@@ -113,7 +114,7 @@ impl Stream {
 
     /// The mechanisms that take a token.
     pub(super) fn token_mechanisms(&self, domain: &Domain, env: &Env<'_>) -> Vec<Mechanism> {
-        let is_offered = |mechanism: &Mechanism| mechanism.is_offered(&self.channel, domain);
+        let is_offered = |mechanism: &Mechanism| is_offered_on(*mechanism, &self.channel, domain);
         Mechanism::TOKENS
             .into_iter()
             .filter(|_| env.options.token_days_max > 0)
@@ -191,4 +192,29 @@ fn authenticated_features(domain: &Domain, env: &Env<'_>) -> Vec<Element> {
     let mut features = vec![el("ver", ns::ROSTER_VER), el("sub", ns::PRE_APPROVAL)];
     features.extend(env.features.stream_features(domain, env));
     features
+}
+
+/// Whether clients can use a mechanism on this channel at this domain.
+fn is_offered_on(mechanism: Mechanism, channel: &Channel, domain: &Domain) -> bool {
+    let tls = match channel {
+        // No mechanism is offered before STARTTLS (RFC 6120 §5.3.1).
+        Channel::Clear => return false,
+        Channel::Plain => None,
+        Channel::Tls(tls_info) => tls_info.as_deref(),
+    };
+    match mechanism {
+        _ if domain.anonymous_only => mechanism == Mechanism::Anonymous,
+        Mechanism::External => {
+            tls.is_some_and(|tls_info| !tls_info.identities_at(&domain.name).is_empty())
+        }
+        Mechanism::Scram { bound: true, .. } => {
+            tls.is_some_and(|tls_info| tls_info.bindings().next().is_some())
+        }
+        Mechanism::Token(Some(binding)) => {
+            tls.is_some_and(|tls_info| tls_info.bindings().any(|(name, _)| name == binding))
+        }
+        Mechanism::Scram { bound: false, .. } | Mechanism::Plain | Mechanism::Token(None) => true,
+        Mechanism::OAuthBearer => domain.provider.bearer != BearerSupport::None,
+        Mechanism::Anonymous => domain.anonymous,
+    }
 }

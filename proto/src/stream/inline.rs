@@ -5,13 +5,14 @@ use jid::{BareJid, FullJid};
 use minidom::Element;
 
 use super::framing::StreamStep;
-use super::management::{SmCounters, failed};
+use super::management::SmCounters;
 use super::{Effect, Input, Peer, State, Stream, StreamCondition, StreamError};
 use crate::datetime;
 use crate::machine::{Env, Order, Resumption, SessionRequest};
 use crate::ns;
 use crate::sasl::tokens::{TokenRequest, client_name, device_id};
 use crate::sasl::{Exchange, Mechanism, device_passwords};
+use crate::session::stream_management::failed;
 use crate::stanza::Condition;
 use crate::store::StoreError;
 use crate::xml::{self, Build, el, writer};

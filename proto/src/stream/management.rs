@@ -18,6 +18,7 @@ use super::{Effect, Framing, Input, Profile, State, Stream, StreamCondition, Str
 use crate::machine::Resumption;
 use crate::ns;
 use crate::session::SmEvent;
+use crate::session::stream_management::{enabled, failed, parse_enable};
 use crate::sm_queue::is_ahead;
 use crate::stanza::{Condition, Stanza};
 use crate::xml::reader::Reader;
@@ -528,37 +529,6 @@ impl Stream {
     }
 }
 
-/// The answer to a client whose stream is managed from now on. With an id, the session can be
-/// resumed within this number of seconds.
-pub(crate) fn enabled(id: Option<String>, max: u32) -> Element {
-    let resume = id.is_some().then_some("true");
-    let max = id.is_some().then(|| max.to_string());
-
-    el("enabled", ns::SM)
-        .with_some("resume", resume)
-        .with_some("id", id)
-        .with_some("max", max)
-}
-
-/// Reads `<enable/>`.
-pub(crate) fn parse_enable(element: &Element) -> Option<SmEvent> {
-    let resume = match element.attr("resume") {
-        None | Some("false" | "0") => false,
-        Some("true" | "1") => true,
-        Some(_) => return None,
-    };
-
-    let max = match element.attr("max").map(str::trim) {
-        None => None,
-        Some(max) if !max.is_empty() && max.bytes().all(|byte| byte.is_ascii_digit()) => {
-            Some(max.parse().unwrap_or(u32::MAX))
-        }
-        Some(_) => return None,
-    };
-
-    Some(SmEvent::Enable { resume, max })
-}
-
 /// Reads `<r/>` or `<a/>` at the front of these bytes, if it is written as nearly all clients do.
 /// Returns the rest, too.
 fn parse_ack_element(bytes: &[u8]) -> Option<(AckElement, &[u8])> {
@@ -608,10 +578,4 @@ fn refuse(state: State, condition: Condition, step: &mut StreamStep<'_>) -> Stat
 /// The request of the client failed (§6).
 fn write_failed(h: Option<u32>, condition: Condition, step: &mut StreamStep<'_>) {
     step.element(&failed(h, condition));
-}
-
-/// Builds `<failed/>`, with the number of the client's handled stanzas if it is known.
-pub(crate) fn failed(h: Option<u32>, condition: Condition) -> Element {
-    let failed = el("failed", ns::SM).with_some("h", h.map(|h| h.to_string()));
-    failed.child(el(condition.name(), ns::STANZAS))
 }

@@ -8,7 +8,6 @@
 
 mod batches;
 mod bound;
-mod channel;
 mod closing;
 mod component;
 pub mod error;
@@ -34,7 +33,7 @@ mod websocket;
 
 use jid::{BareJid, FullJid};
 
-pub use channel::{Channel, TlsInfo};
+pub use crate::sasl::{Channel, TlsInfo};
 pub use error::{CloseReason, StreamCondition, StreamError};
 pub use framing::Framing;
 pub use header::offered_hashes;

@@ -10,20 +10,16 @@
 
 use std::io::Write as _;
 
-use jid::Jid;
-
 use super::Stream;
 use super::framing::StreamStep;
 use super::management::SmCounters;
-use crate::external::partition::{self, Origin};
-use crate::machine::{Resumption, SessionId};
+use crate::external::partition;
+use crate::external::pings::{ID_PREFIX, is_answer, server_prefix};
+use crate::machine::Resumption;
 use crate::ns;
 use crate::session::SmEvent;
 use crate::sm_queue::is_ahead;
-use crate::stanza::{IqType, Kind, Stanza};
-
-/// The start of a ping's id. The id ends with the number of the last written stanza.
-const ID_PREFIX: &str = "read-";
+use crate::stanza::Stanza;
 
 /// The pings of a connection.
 #[derive(Debug)]
@@ -58,38 +54,6 @@ impl Pings {
         let number = answer.id.as_deref()?.strip_prefix(&*self.prefix)?;
         number.parse().ok()
     }
-}
-
-fn server_prefix(partition: u8, sid: SessionId) -> String {
-    format!("{ID_PREFIX}{partition}-{sid}-")
-}
-
-fn is_answer(stanza: &Stanza) -> bool {
-    matches!(stanza.kind, Kind::Iq(IqType::Result | IqType::Error))
-}
-
-/// The last stanza that another server confirms, if this is its answer to a ping. An error is an
-/// answer, too.
-pub(crate) fn confirmed_by(stanza: &Stanza) -> Option<Origin> {
-    // No user can confirm stanzas, or make the other server do that.
-    let is_domain = |jid: &Option<Jid>| jid.as_ref().is_some_and(|it| it.node().is_none());
-    if !is_answer(stanza) || !is_domain(&stanza.from) || !is_domain(&stanza.to) {
-        return None;
-    }
-
-    let mut parts = stanza.id.as_deref()?.strip_prefix(ID_PREFIX)?.split('-');
-    let origin = Origin {
-        partition: parts.next()?.parse().ok()?,
-        sid: SessionId(parts.next()?.parse().ok()?),
-        number: parts.next()?.parse().ok()?,
-    };
-    (origin.partition < partition::PARTITIONS_MAX).then_some(origin)
-}
-
-/// The answer that confirms this stanza, for [`Stream::confirm_answered`].
-pub(crate) fn answer_for(origin: Origin) -> Stanza {
-    let prefix = server_prefix(origin.partition, origin.sid);
-    Stanza::iq(IqType::Result, &format!("{prefix}{}", origin.number), None)
 }
 
 impl SmCounters {

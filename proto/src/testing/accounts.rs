@@ -10,7 +10,7 @@ use jid::BareJid;
 
 use super::store::MemoryStore;
 use super::{Event, World};
-use crate::accounts::{AccountEnvironment, Change, Message, Operation, Outcome, stored};
+use crate::accounts::{self, AccountEnvironment, Change, Message, Operation, Outcome, stored};
 use crate::groups::{self, Affected, GroupId};
 use crate::machine::{Clocks, Input};
 use crate::options::Options;
@@ -42,7 +42,7 @@ impl World {
     /// # Errors
     /// The error of the operation.
     pub fn operate(&mut self, account: &BareJid, operation: Operation) -> Outcome {
-        finish(operation.run(&self.host(), account))
+        finish(accounts::run(&self.host(), account, operation))
     }
 
     /// Reads one group or all changed groups, as a node does, and tells the machines in memory.

@@ -6,8 +6,9 @@ use jid::BareJid;
 
 use super::{Client, Replicated, World, counted, env, load};
 use crate::component::Component;
-use crate::external::{ExternalDomain, Protocol, partition};
+use crate::external::{ExternalDomain, Protocol};
 use crate::machine::{ClusterTime, Effect, Input, Machine, SessionRequest};
+use crate::partition;
 use crate::remote_domain::{Direction, RemoteDomain};
 
 type Machines<M> = BTreeMap<BareJid, Replicated<M>>;

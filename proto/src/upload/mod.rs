@@ -19,6 +19,13 @@ use crate::uri::{decode, encode};
 
 pub use bucket::{AccessKey, Bucket};
 
+crate::store::table! {
+    /// The paths of upload slots. The removal of the account moves them to the queue. A domain has
+    /// the slots of components, and the imported files without an account.
+    pub UPLOADS: Log<String> = "uploads", Codec::TEXT,
+    owner: Account, removal: Keep, moved: No, readers: None, damaged: Skip;
+}
+
 /// Seconds from the request for a slot to the start of the upload. XEP-0363 §9
 /// recommends about 300.
 const SLOT_SECONDS: u64 = 300;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use muster_actors::System;
 use muster_kit::client::{LocalpartSuffix, PATIENCE, Pipe};
-use muster_proto::accounts::{AccountError, Operation};
+use muster_proto::accounts::{self, AccountError, Operation};
 use muster_proto::options::Options;
 use muster_proto::{BareJid, Jid};
 use muster_simulation::BlockingWorld;
@@ -137,9 +137,12 @@ impl SimulatedNodes {
     pub fn create_account(&self, jid: &str) {
         let jid = BareJid::new(jid).expect("the scene's account is valid");
         self.on_node(0, async move |system| {
-            match Operation::Create(Box::new(credentials(PASSWORD)))
-                .run(&system.accounts(), &jid)
-                .await
+            match accounts::run(
+                &system.accounts(),
+                &jid,
+                Operation::Create(Box::new(credentials(PASSWORD))),
+            )
+            .await
             {
                 Ok(()) | Err(AccountError::Exists | AccountError::Elsewhere(_)) => {}
                 Err(error) => panic!("{jid} is not created: {error}"),

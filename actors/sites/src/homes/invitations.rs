@@ -176,7 +176,10 @@ impl Homes {
                 let is_contact = self.sites.ask(record.home, request).await??;
 
                 // The invitation can create no second account, because its only name is taken.
-                if let Err(error) = Operation::Redeem(token.clone()).run(&host, account).await {
+                if let Err(error) =
+                    muster_proto::accounts::run(&host, account, Operation::Redeem(token.clone()))
+                        .await
+                {
                     tracing::warn!(%error, "an invitation was not marked as used");
                 }
                 return Ok(is_contact);

@@ -11,7 +11,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
 use jid::BareJid;
-use muster_proto::accounts::{AccountError, Operation, Outcome};
+use muster_proto::accounts::{self, AccountError, Operation, Outcome};
 use muster_proto::audit;
 use muster_proto::site::trust::Senders;
 use muster_proto::site::{Location, SiteId};
@@ -92,7 +92,7 @@ impl NodeContext {
         account: BareJid,
         operation: Operation,
     ) -> LocalBoxFuture<'static, Outcome> {
-        async move { operation.run(&self.accounts(), &account).await }.boxed_local()
+        async move { accounts::run(&self.accounts(), &account, operation).await }.boxed_local()
     }
 
     /// Runs an operation at the site that has its data.

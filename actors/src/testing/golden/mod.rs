@@ -77,37 +77,38 @@ fn records(version: u8) -> String {
 }
 
 /// The names of each enum's variants, in order. Their numbers cross links.
+///
+/// A label is on file, so it stays when its type moves.
 fn enums(text: &mut String) {
-    fn list<T: DeserializeOwned>(text: &mut String) {
-        let name = std::any::type_name::<T>().replace("muster_", "");
-        writeln!(text, "{name}: {}", bench::variant_names::<T>().join(" ")).unwrap();
+    fn list<T: DeserializeOwned>(text: &mut String, label: &str) {
+        writeln!(text, "{label}: {}", bench::variant_names::<T>().join(" ")).unwrap();
     }
 
-    list::<NodeMessage>(text);
-    list::<RequestMessage>(text);
-    list::<RequestError>(text);
-    list::<Input>(text);
-    list::<ReplicaError>(text);
-    list::<RoutedMessage>(text);
-    list::<Item>(text);
-    list::<store::Write>(text);
-    list::<session::Change>(text);
-    list::<room::Change>(text);
-    list::<ToSocket>(text);
-    list::<SessionRequest>(text);
-    list::<SmEvent>(text);
-    list::<Order>(text);
-    list::<Kind>(text);
-    list::<MessageType>(text);
-    list::<PresenceType>(text);
-    list::<IqType>(text);
-    list::<Condition>(text);
-    list::<ErrorType>(text);
-    list::<StreamCondition>(text);
-    list::<room::affiliations::Affiliation>(text);
-    list::<room::affiliations::Role>(text);
-    list::<room::config::Whois>(text);
-    list::<room::config::PrivateMessages>(text);
+    list::<NodeMessage>(text, "actors::message::NodeMessage");
+    list::<RequestMessage>(text, "actors::requests::exchange::RequestMessage");
+    list::<RequestError>(text, "actors::requests::RequestError");
+    list::<Input>(text, "proto::machine::input::Input");
+    list::<ReplicaError>(text, "actors::message::ReplicaError");
+    list::<RoutedMessage>(text, "actors::message::RoutedMessage");
+    list::<Item>(text, "actors::delivery::tracker::Item");
+    list::<store::Write>(text, "store::Write");
+    list::<session::Change>(text, "proto::session::Change");
+    list::<room::Change>(text, "proto::room::Change");
+    list::<ToSocket>(text, "proto::machine::socket::ToSocket");
+    list::<SessionRequest>(text, "proto::machine::input::SessionRequest");
+    list::<SmEvent>(text, "proto::session::stream_management::SmEvent");
+    list::<Order>(text, "proto::machine::input::Order");
+    list::<Kind>(text, "xml::stanza::Kind");
+    list::<MessageType>(text, "xml::stanza::MessageType");
+    list::<PresenceType>(text, "xml::stanza::PresenceType");
+    list::<IqType>(text, "xml::stanza::IqType");
+    list::<Condition>(text, "xml::stanza::error::Condition");
+    list::<ErrorType>(text, "xml::stanza::error::ErrorType");
+    list::<StreamCondition>(text, "xml::stream::StreamCondition");
+    list::<room::affiliations::Affiliation>(text, "proto::room::affiliations::Affiliation");
+    list::<room::affiliations::Role>(text, "proto::room::affiliations::Role");
+    list::<room::config::Whois>(text, "proto::room::config::Whois");
+    list::<room::config::PrivateMessages>(text, "proto::room::config::PrivateMessages");
 }
 
 fn name<T: Serialize>(value: &T) -> String {

@@ -459,8 +459,7 @@ async fn the_keys_of_an_own_service_rotate_in_their_file() {
 async fn a_token_gets_neither_a_local_account_nor_that_of_an_earlier_user() {
     let host = AccountService::of_store(Arc::new(Memory::default()), Default::default(), None);
     let address = |name: &str| BareJid::of(name, "capulet.lit").unwrap();
-    Operation::Create(Box::default())
-        .run(&host, &address("admin"))
+    muster_proto::accounts::run(&host, &address("admin"), Operation::Create(Box::default()))
         .await
         .unwrap();
     mirror::mirror(

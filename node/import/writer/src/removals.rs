@@ -195,8 +195,7 @@ impl Import<'_> {
                 .end_maintenance(std::slice::from_ref(address))
                 .await?;
         }
-        operation
-            .run(&self.target.host, address)
+        muster_proto::accounts::run(&self.target.host, address, operation)
             .await
             .map_err(|error| match error {
                 AccountError::Store(error) => error.into(),

@@ -321,9 +321,12 @@ impl Erasure<'_> {
     /// Removes the accounts of the domain. Breaks when the turn is over.
     async fn remove_accounts(&self) -> Result<ControlFlow<()>, DomainError> {
         let host = self.admin.system.accounts();
-        let remove = async |account: BareJid| match Operation::Remove.run(&host, &account).await {
-            Ok(()) | Err(AccountError::Unknown) => Ok(()),
-            Err(error) => Err(unfinished(error)),
+        let remove = async |account: BareJid| {
+            let outcome = muster_proto::accounts::run(&host, &account, Operation::Remove).await;
+            match outcome {
+                Ok(()) | Err(AccountError::Unknown) => Ok(()),
+                Err(error) => Err(unfinished(error)),
+            }
         };
         let mut range = FieldRange {
             limit: AT_ONCE,

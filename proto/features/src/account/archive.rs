@@ -18,7 +18,7 @@ use muster_proto::hooks::{
 use muster_proto::machine::Env;
 use muster_proto::ns;
 use muster_proto::session::delivery::DeliveryDecision;
-use muster_proto::session::{Change, Session, bounces};
+use muster_proto::session::{Change, Session, attention, bounces};
 use muster_proto::stanza::{Condition, IqType, Kind, Stanza, StanzaError};
 use muster_proto::store::QueueState;
 use muster_proto::xml::{Build, el};
@@ -175,7 +175,7 @@ fn on_incoming(cx: &mut Cx<'_, '_>, message: &mut Stanza) -> Verdict {
     let class = classify(message);
     let is_awaited = bounces::is_awaited(message);
     // A private message to the user's own nickname in a room was archived when it was sent.
-    let is_reflected = || class.is_own(cx.session) && !is_own(cx, message);
+    let is_reflected = || attention::is_own(class, cx.session) && !is_own(cx, message);
     let is_skipped = || is_reflected() || super::push::ends_registration(cx.session, message);
     // An archive has no limit that would bound the waiting writes, as the offline store has.
     let is_bounce =

@@ -15,7 +15,7 @@ use muster_proto::hooks::{
 };
 use muster_proto::machine::{Effect, Env, Step};
 use muster_proto::session::strangers::Relation;
-use muster_proto::session::{ProbeScope, Session};
+use muster_proto::session::{ProbeScope, Session, attention};
 use muster_proto::stanza::{
     Condition, ErrorType, Facts, IqType, Kind, MessageType, PresenceType, Stanza, StanzaError,
 };
@@ -205,7 +205,7 @@ fn is_withheld(session: &Session, stanza: &Stanza, env: &Env<'_>) -> bool {
     let original = stanza
         .facts
         .contains(Facts::CARBON)
-        .then(|| classify(stanza).carbon_original(session))
+        .then(|| attention::carbon_original(classify(stanza), session))
         .flatten();
     is_from_blocked(session, original.as_ref().unwrap_or(stanza), env)
 }

@@ -14,7 +14,7 @@ use muster_proto::hooks::{
 };
 use muster_proto::machine::SessionId;
 use muster_proto::ns;
-use muster_proto::session::{Change, Resource};
+use muster_proto::session::{Change, Resource, attention};
 use muster_proto::stanza::{Facts, Kind, PresenceType, Stanza};
 use serde::{Deserialize, Serialize, Serializer};
 
@@ -203,7 +203,7 @@ fn filter(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
     else {
         return Verdict::Pass;
     };
-    match classify(stanza).urgency(cx.session) {
+    match attention::urgency(classify(stanza), cx.session) {
         Urgency::Never => Verdict::Drop,
         Urgency::Later if can_delay(cx, sid, stanza) => {
             cx.step.out.derivable += usize::from(cx.session.can_probe_for(sid, stanza, cx.step));

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use jid::BareJid;
-use muster_proto::accounts::*;
+use muster_proto::accounts::{self, *};
 use muster_proto::groups::{self, Group, GroupId, Role};
 use muster_proto::invitations::{Invitation, Token};
 use muster_proto::machine::Timestamp;
@@ -134,7 +134,7 @@ fn one_of_two_simultaneous_creations_succeeds() {
         let mut world = crate::testing::new_world();
         let host = world.host();
         let juliet = jid(JULIET);
-        let create = |password| Operation::Create(keys(password)).run(&host, &juliet);
+        let create = |password| accounts::run(&host, &juliet, Operation::Create(keys(password)));
         assert_eq!(
             race(delay, create("one"), create("two")),
             [Ok(()), Err(AccountError::Exists)]
@@ -148,7 +148,11 @@ fn a_creation_that_a_new_password_follows_at_once_is_not_refused() {
     let mut world = crate::testing::new_world();
     let host = world.host();
     let juliet = jid(JULIET);
-    let mut creation = pin!(Operation::Create(keys("one")).run(&host, &juliet));
+    let mut creation = pin!(accounts::run(
+        &host,
+        &juliet,
+        Operation::Create(keys("one"))
+    ));
     while finish(host.exists(&juliet)).unwrap().is_none() {
         assert!(
             creation
@@ -157,7 +161,12 @@ fn a_creation_that_a_new_password_follows_at_once_is_not_refused() {
                 .is_pending()
         );
     }
-    finish(Operation::reset_password(keys("two")).run(&host, &juliet)).unwrap();
+    finish(accounts::run(
+        &host,
+        &juliet,
+        Operation::reset_password(keys("two")),
+    ))
+    .unwrap();
     let error = muster_proto::stanza::StanzaError::from(finish(creation).unwrap_err());
     assert_eq!(
         error.condition,
@@ -230,9 +239,9 @@ fn a_new_password_restores_no_removed_or_disabled_account() {
             world.account(JULIET);
             let host = world.host();
             let juliet = jid(JULIET);
-            let change = Operation::reset_password(keys("new")).run(&host, &juliet);
+            let change = accounts::run(&host, &juliet, Operation::reset_password(keys("new")));
             assert_eq!(
-                race(delay, operation.run(&host, &juliet), change)[0],
+                race(delay, accounts::run(&host, &juliet, operation), change)[0],
                 Ok(())
             );
             assert!(stored(&world).is_none_or(|stored| stored.disabled));
@@ -278,7 +287,7 @@ fn a_revocation_ends_sessions_push_and_invitations_also_after_a_refused_order() 
         let [phone, desk] = ["phone", "desk"].map(|name| device(&mut world, name));
         let mut host = world.host();
         host.is_overloaded = is_overloaded;
-        finish(operation.clone().run(&host, &jid(JULIET))).unwrap();
+        finish(accounts::run(&host, &jid(JULIET), operation.clone())).unwrap();
         if is_overloaded {
             finish(resume(&world.host(), "capulet.lit")).unwrap();
         }
@@ -336,7 +345,7 @@ fn disabling_ends_the_sessions_and_erases_nothing_also_after_a_refused_order() {
         {
             let mut host = world.host();
             host.is_overloaded = is_overloaded;
-            finish(operation.run(&host, &jid(JULIET))).unwrap();
+            finish(accounts::run(&host, &jid(JULIET), operation)).unwrap();
             assert_eq!(world.store.has(ORDERS.name, "capulet.lit"), is_overloaded);
             finish(resume(&world.host(), "capulet.lit")).unwrap();
 
@@ -521,7 +530,7 @@ fn a_removed_account_leaves_nothing_and_its_successor_has_another_occupant_id() 
     };
     let old = occupant_id(&mut world);
     let host = world.host();
-    finish(Operation::Remove.run(&host, &jid(JULIET))).unwrap();
+    finish(accounts::run(&host, &jid(JULIET), Operation::Remove)).unwrap();
     assert!(host.deleted.take()[0].file().ends_with("-a b.jpg"));
     assert_purged(&world);
     world
@@ -541,8 +550,12 @@ fn the_name_is_blocked_until_all_holders_have_confirmed() {
         let mut world = world_with_rights();
         let mut host = world.host();
         (host.has_cluster, host.is_overloaded) = (has_cluster, true);
-        finish(Operation::Remove.run(&host, &jid(JULIET))).unwrap();
-        let created = finish(Operation::Create(keys("new")).run(&host, &jid(JULIET)));
+        finish(accounts::run(&host, &jid(JULIET), Operation::Remove)).unwrap();
+        let created = finish(accounts::run(
+            &host,
+            &jid(JULIET),
+            Operation::Create(keys("new")),
+        ));
         assert_eq!(created, Err(AccountError::NotPurged));
         // Nodes read the settings from the store at intervals.
         world
@@ -560,7 +573,7 @@ fn an_interrupted_removal_is_completed() {
         let mut world = world_with_rights();
         let host = world.host();
         let juliet = jid(JULIET);
-        let mut removal = Box::pin(Operation::Remove.run(&host, &juliet));
+        let mut removal = Box::pin(accounts::run(&host, &juliet, Operation::Remove));
         for _ in 0..steps {
             assert!(
                 removal
@@ -637,14 +650,14 @@ fn no_user_chooses_the_name_of_a_removed_account() {
         finish(register(&host, &juliet, &keys("new"), &token))
     };
     assert!(signs_on("first"));
-    finish(Operation::Remove.run(&host, &juliet)).unwrap();
+    finish(accounts::run(&host, &juliet, Operation::Remove)).unwrap();
 
     let registered = finish(register_uninvited(&host, &juliet, &keys("new")));
     assert_eq!(registered, Err(AccountError::Exists));
     assert_eq!(is_invited(None), Err(AccountError::Exists));
     assert!(!signs_on("second") && signs_on("first"));
 
-    finish(Operation::Remove.run(&host, &juliet)).unwrap();
+    finish(accounts::run(&host, &juliet, Operation::Remove)).unwrap();
     let generation = finish(removed_at(&host, &juliet)).unwrap();
     assert_eq!(is_invited(generation), Ok(false));
 }

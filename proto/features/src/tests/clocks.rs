@@ -2,7 +2,7 @@
 //! after its correction.
 
 use jid::BareJid;
-use muster_proto::accounts::{AccountEnvironment, AccountError, LOCK, Operation, with_lock};
+use muster_proto::accounts::{self, AccountEnvironment, AccountError, LOCK, Operation, with_lock};
 use muster_proto::archive::RetentionClock;
 use muster_proto::datetime::stamp;
 use muster_proto::ns;
@@ -202,7 +202,7 @@ fn a_holder_that_has_lost_its_lock_neither_changes_the_account_nor_releases_the_
         let mut world = new_world();
         world.account(JULIET);
         let host = world.host();
-        let mut holder = Box::pin(Operation::Close.run(&host, &juliet));
+        let mut holder = Box::pin(accounts::run(&host, &juliet, Operation::Close));
         if (0..requests).any(|_| holder.as_mut().poll(&mut cx).is_ready()) {
             break;
         }

@@ -9,27 +9,17 @@ mod query;
 mod shared;
 
 use std::borrow::Cow;
-use std::collections::BTreeSet;
 
 use jid::BareJid;
 use serde::{Deserialize, Serialize};
-use sha2::{Digest, Sha256};
 
+pub use crate::roster::{Item, REQUESTS, ROSTER};
 pub(crate) use query::element;
 pub use shared::{ListUpdate, with_shared_contacts};
 use shared::{SharedContacts, Unreplicated, merge};
 
 use crate::groups::MemberList;
 use crate::sorted_map::SortedMap;
-
-crate::store::table! {
-    /// The contacts of an account.
-    pub ROSTER: Map<BareJid, Item> = "roster", Codec::JSON,
-    owner: Account, removal: Retire, moved: Yes, readers: Primary, damaged: Skip;
-    /// The pending inbound subscription requests.
-    pub REQUESTS: Map<BareJid, crate::Stanza> = "requests", crate::codecs::STANZA,
-    owner: Account, removal: Retire, moved: Yes, readers: None, damaged: Skip
-}
 
 /// The contacts of an account: its personal items, merged with the contacts that groups share.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -41,28 +31,6 @@ pub struct Roster {
     shared: Option<Box<SharedContacts>>,
     #[serde(skip)]
     offline: Unreplicated,
-}
-
-/// A contact. A pending inbound request is not part of it (RFC 6121 §A.1).
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Item {
-    /// The name that the user gave the contact.
-    pub name: Option<String>,
-    /// The groups of the contact.
-    pub groups: BTreeSet<String>,
-    /// The user gets the contact's presence.
-    pub to: bool,
-    /// The contact gets the user's presence.
-    pub from: bool,
-    /// The user has asked for the contact's presence.
-    pub ask: bool,
-    /// The user has approved the contact before being asked (RFC 6121 §3.4).
-    pub approved: bool,
-    /// See [`crate::next`].
-    #[cfg(feature = "next-version")]
-    #[serde(with = "crate::wire::Since::<{ crate::wire::NEXT }>")]
-    pub steps: u64,
 }
 
 impl Roster {
@@ -183,49 +151,5 @@ impl Roster {
         };
 
         self.digest ^= old.map_or(0, |old| old.digest(contact));
-    }
-}
-
-impl Item {
-    /// The approximate memory of the item, in bytes.
-    fn bytes(&self) -> usize {
-        const ITEM_BYTES: usize = 128;
-        let groups: usize = self
-            .groups
-            .iter()
-            .map(|group| group.len() + size_of::<String>())
-            .sum();
-        ITEM_BYTES + self.name.as_ref().map_or(0, String::len) + groups
-    }
-
-    /// A hash of the address and the whole item, from which the version of the roster is computed.
-    fn digest(&self, contact: &BareJid) -> u64 {
-        let mut hash = Sha256::new();
-        let flags = [
-            self.to,
-            self.from,
-            self.ask,
-            self.approved,
-            self.name.is_some(),
-        ]
-        .map(u8::from);
-        hash.update(flags);
-
-        // Lengths keep two different items from looking alike.
-        let texts = [contact.as_str(), self.name.as_deref().unwrap_or_default()];
-        for text in texts
-            .into_iter()
-            .chain(self.groups.iter().map(String::as_str))
-        {
-            hash.update((text.len() as u64).to_be_bytes());
-            hash.update(text);
-        }
-
-        let digest: [u8; 32] = hash.finalize().into();
-        u64::from_be_bytes(
-            *digest
-                .first_chunk()
-                .expect("a SHA-256 has more than 8 bytes"),
-        )
     }
 }

@@ -4,7 +4,6 @@
 //! until it moves or releases it.
 
 pub mod decisions;
-pub mod held;
 pub mod movers;
 pub mod moves;
 mod registry;

@@ -173,7 +173,8 @@ pub struct Decision {
     pub moving: Option<Move>,
     /// The last copy that this site has received.
     pub incoming: IncomingCopy,
-    /// The sum of [`super::moves::Row::state_bytes`] in an unfinished copy from a branch.
+    /// The sum of [`state_bytes`](crate::site::move_data::Row::state_bytes) in an unfinished copy
+    /// from a branch.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub incoming_bytes: Option<usize>,
     /// This site was recovered from before a move to it. The address waits for the replayed copy at

@@ -12,23 +12,22 @@ mod tests;
 use std::collections::BTreeMap;
 
 use jid::BareJid;
-use muster_ids::Slot;
 use serde::{Deserialize, Serialize};
 
 pub use self::log::{Backlog, Segment, Status};
 use self::log::{Log, PRODUCER_GAP};
-use super::entry::{Class, Content, Header, REQUEST_AGE_MAX, Refusal};
+use super::entry::{Class, Header, REQUEST_AGE_MAX, Refusal};
+pub use super::outbox_input::{Append, Input};
 use super::{Partition, SiteId};
 use crate::machine::{ClusterTime, Env, Machine, Step, Timestamp, answers};
-use crate::options::Options;
-use crate::stanza::Stanza;
 use crate::store::{Page, Query, Reply, StoreError, Write, table};
 use crate::write_queue::QueueState;
 
 // queue: Outbox for another site | `link_bytes_max` and `sender_bytes_max` | FIFO | sent again on the next connection | The sender gets an error. Old requests expire unsent.
 
 table! {
-    /// The entries of an outbox. Each is a [`Header`] and a [`Content`].
+    /// The entries of an outbox. Each is a [`Header`] and a
+    /// [`Content`](crate::site::entry::Content).
     pub SITE_LOG: Log<Vec<u8>> = "site-log", Codec::BYTES,
     owner: Cluster, removal: Keep, moved: No, readers: None, damaged: Skip;
     /// The producers of an outbox and the positions in its log. Without them, the whole
@@ -100,45 +99,6 @@ impl PartialEq for Progress {
     /// All values are equal, because a replica has none.
     fn eq(&self, _: &Self) -> bool {
         true
-    }
-}
-
-/// An input of an outbox.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Input {
-    /// Append an entry.
-    Append(Append),
-    /// The other site has all entries up to this number. The number falls if that
-    /// site was restored.
-    Confirmed(u64),
-    /// The repair of the lost presence and room traffic of these slots begins.
-    LossReported(Vec<Slot>),
-    /// Load the machine, and set its timer.
-    Wake,
-}
-
-/// A new entry.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Append {
-    /// The receiving site.
-    pub site: SiteId,
-    /// The partition.
-    pub partition: Partition,
-    /// The class of the content.
-    pub class: Class,
-    /// The slot of the sender.
-    pub slot: Slot,
-    /// The hash of the sender whose share pays for the entry.
-    pub sender: u64,
-    /// An encoded [`Content`].
-    pub content: String,
-}
-
-impl Append {
-    /// The error for the sender, if it gets one.
-    pub fn error(&self, refusal: Refusal, options: &Options) -> Option<Stanza> {
-        Content::decode(self.content.as_bytes())?
-            .error(self.class, refusal.error(self.site, options))
     }
 }
 

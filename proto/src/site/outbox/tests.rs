@@ -8,11 +8,12 @@ use muster_ids::Slot;
 use super::*;
 use crate::hooks::Features;
 use crate::machine::Effect;
-use crate::site::entry::SITE_UNREADABLE;
+use crate::options::Options;
+use crate::site::entry::{Content, SITE_UNREADABLE};
 use crate::site::link::Cursor;
 use crate::site::link_tests::{TOKYO, chat, site_options};
 use crate::site::outbox::SITE_LOG;
-use crate::stanza::{Kind, MessageType};
+use crate::stanza::{Kind, MessageType, Stanza};
 use crate::testing::{MemoryStore, stanza};
 
 const SECOND: u64 = 1_000;

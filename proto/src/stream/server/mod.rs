@@ -8,7 +8,7 @@ mod inbound;
 mod outbound;
 
 use data_encoding::HEXLOWER;
-use jid::{BareJid, dns_name};
+use jid::BareJid;
 use minidom::Element;
 
 use super::framing::StreamStep;
@@ -21,6 +21,7 @@ use crate::ns;
 use crate::options::{Options, RemoteKind};
 use crate::remote_domain::Direction;
 use crate::sasl::Hash;
+pub use crate::sasl::channel::matches_wildcard;
 use crate::xml::el;
 use crate::xml::reader::Header;
 
@@ -247,16 +248,6 @@ impl Stream {
     }
 }
 
-impl super::TlsInfo {
-    /// Whether the certificate of the other server is valid for this domain (RFC 6125 §6.4).
-    pub fn certifies(&self, domain: &str) -> bool {
-        let domain = dns_name(domain).to_lowercase();
-        self.server_names
-            .iter()
-            .any(|name| matches_wildcard(&name.to_lowercase(), &domain))
-    }
-}
-
 /// Whether this server hosts the domain, or a component serves it.
 pub(super) fn is_served(options: &Options, domain: &str) -> bool {
     options.host(domain).is_some() || options.component(domain).is_some()
@@ -271,15 +262,6 @@ fn may_be_bidirectional(options: &Options) -> bool {
 /// Whether federation with this domain is allowed.
 fn is_federated(options: &Options, domain: &BareJid) -> bool {
     domain.node().is_none() && options.remote(domain.as_str()) == Some(RemoteKind::Server)
-}
-
-/// Whether a name of a certificate matches. A wildcard stands for one whole label, the
-/// leftmost (RFC 9525 §6.3).
-pub fn matches_wildcard(pattern: &str, name: &str) -> bool {
-    match pattern.strip_prefix("*.") {
-        Some(parent) => name.split_once('.').is_some_and(|(_, rest)| rest == parent),
-        None => pattern == name,
-    }
 }
 
 /// The dialback key for the stream `id` from `from` to `to` (XEP-0185). All nodes

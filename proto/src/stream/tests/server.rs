@@ -267,12 +267,12 @@ fn a_server_without_stream_management_confirms_by_a_ping_or_by_its_closing_tag()
     caller.scene.answers(Input::Timeout(Timeout::Ack));
     let ping = crate::testing::stanza(&String::from_utf8(caller.works()).unwrap());
     let mut answer = ping.result(None);
-    let origin = crate::stream::pings::confirmed_by(&answer).unwrap();
-    let passed_on = crate::stream::pings::answer_for(origin);
+    let origin = crate::external::pings::confirmed_by(&answer).unwrap();
+    let passed_on = crate::external::pings::answer_for(origin);
     assert_eq!(caller.scene.stream.confirm_answered(&passed_on), Some(8));
 
     answer.from = Some(format!("user@{THEIRS}").parse().unwrap());
-    assert_eq!(crate::stream::pings::confirmed_by(&answer), None);
+    assert_eq!(crate::external::pings::confirmed_by(&answer), None);
 
     write(&mut caller, 9);
     assert_eq!(caller.scene.stream.confirm_survived(9), None);

@@ -8,7 +8,7 @@ use muster_actors::System;
 use muster_actors::storage::{self, Batch};
 use muster_cluster::Limits;
 use muster_proto::BareJid;
-use muster_proto::accounts::Operation;
+use muster_proto::accounts::{self, Operation};
 use muster_proto::options::Options;
 use muster_proto::site::homes::HomeRecord;
 use muster_proto::site::{Site, SiteId, SiteTable};
@@ -322,8 +322,7 @@ impl World {
         let address = BareJid::new(&account(name)).map_err(|error| error.to_string())?;
         let create = async move |system: System| {
             let operation = Operation::Create(Box::new(runner::credentials()));
-            operation
-                .run(&system.accounts(), &address)
+            accounts::run(&system.accounts(), &address, operation)
                 .await
                 .map(drop)
                 .map_err(|error| error.to_string())

@@ -11,14 +11,15 @@ use jid::BareJid;
 use muster_actors::other_sites::SiteError;
 use muster_actors::requests::{Request, SiteSenders};
 use muster_actors::{now, sabotage};
-use muster_proto::accounts::{mirror, references};
+use muster_proto::accounts::{holder_writes, mirror};
 use muster_proto::machine::Timestamp;
 use muster_proto::room::{MOVED_ROOM, Room};
 use muster_proto::sasl::tokens::TOKENS;
 use muster_proto::site::entry::CONTENT_BYTES_MAX;
-use muster_proto::site::homes::moves::{IncomingCopy, Part, Position, Row, STATE_BYTES_MAX};
+use muster_proto::site::homes::moves::{IncomingCopy, Position};
 use muster_proto::site::homes::stored::{Decision, StoredHome};
 use muster_proto::site::homes::{HomeEntry, HomeState};
+use muster_proto::site::move_data::{Part, Row, STATE_BYTES_MAX};
 use muster_proto::site::trust::Senders;
 use muster_proto::site::{Partition, SiteId};
 use muster_proto::store::{Page, Write};
@@ -251,7 +252,7 @@ impl Homes {
         self.store_rows(from, address, begun, rows).await?;
         if is_last {
             let room = self.read_moved_room(address).await?;
-            let index = references::of_holder(
+            let index = holder_writes(
                 &*self.storage,
                 address,
                 room.as_deref(),

@@ -26,7 +26,7 @@ use muster_proto::accounts::LOCK;
 use muster_proto::machine::{Arrival, Input, Timestamp};
 use muster_proto::room::Room;
 use muster_proto::site::entry::{BACKLOG_AGE_MIN, Content, REQUEST_AGE_MAX, Refusal};
-use muster_proto::site::homes::held::{self, HeldEntry, HeldStanzas, MOVE_HELD};
+use muster_proto::site::held::{self, HeldEntry, HeldStanzas, MOVE_HELD};
 use muster_proto::site::homes::stored::index_of;
 use muster_proto::site::homes::{HomeEntry, HomeRecord, HomeState};
 use muster_proto::site::link::Cursor;

@@ -554,7 +554,7 @@ impl<'a> AddressRestore<'a> {
             return Ok(());
         }
 
-        let writes = references::of_holder(
+        let writes = muster_proto::accounts::holder_writes(
             &restore.target.host,
             self.address,
             None,

@@ -25,7 +25,7 @@ use muster_proto::hooks::{
 };
 use muster_proto::machine::{Env, SessionId};
 use muster_proto::session::strangers::Relation;
-use muster_proto::session::{Resource, Session};
+use muster_proto::session::{Resource, Session, attention};
 use muster_proto::stanza::{Facts, IqType, Kind, MessageType, Stanza};
 use muster_proto::{author, ns};
 use serde::{Deserialize, Serialize};
@@ -89,7 +89,7 @@ impl Alert {
     /// Describes a stanza for this account. `None`: the stanza needs no notification.
     pub fn of(stanza: &Stanza, session: &Session, env: &Env<'_>) -> Option<Self> {
         let class = classify(stanza);
-        let count = match class.wake(session) {
+        let count = match attention::wake(class, session) {
             Wake::No => return None,
             Wake::Silent => 0,
             Wake::Alert => 1,
@@ -458,7 +458,7 @@ fn revoke(cx: &mut Cx<'_, '_>, revocation: &Revocation) {
         .session
         .resources
         .iter()
-        .filter(|client| revocation.ends(client, cx.step.date));
+        .filter(|client| client.is_revoked_by(revocation, cx.step.date));
     for sid in revoked.map(|client| client.sid).collect::<Vec<_>>() {
         unconfirmed::take(cx, sid);
     }

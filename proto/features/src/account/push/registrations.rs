@@ -438,7 +438,7 @@ pub(super) fn count_stored(cx: &mut Cx<'_, '_>, target: &Registration) -> bool {
 /// Removes the registrations of devices that have lost their access.
 pub(super) fn revoke(cx: &mut Cx<'_, '_>, revocation: &Revocation) {
     let is_revoked = |known: &&Registration| match known.client(cx.session) {
-        Some(client) => revocation.ends(client, cx.step.date),
+        Some(client) => client.is_revoked_by(revocation, cx.step.date),
         None => revocation.covers(known.resource.as_deref()),
     };
     let numbers = all(cx.session)

@@ -1,7 +1,7 @@
 //! Features whose data is at another site than their user.
 
 use muster_proto::BareJid;
-use muster_proto::accounts::Operation;
+use muster_proto::accounts::{self, Operation};
 use muster_proto::stanza::Stanza;
 use muster_sites::HasSite;
 
@@ -99,7 +99,7 @@ fn a_removed_account_loses_its_rights_at_other_sites_also_after_a_cut() {
         let account = BareJid::new(&name).unwrap();
         world
             .on_site(PADUA, async move |system| {
-                Operation::Remove.run(&system.accounts(), &account).await
+                accounts::run(&system.accounts(), &account, Operation::Remove).await
             })
             .await
             .unwrap()
@@ -175,7 +175,7 @@ fn a_new_account_gets_nothing_that_a_cut_has_delayed_for_the_previous_one() {
         sleep(seconds(20)).await;
         let account = BareJid::new(romeo.bare()).unwrap();
         let remove = async move |system: muster_actors::System| {
-            Operation::Remove.run(&system.accounts(), &account).await
+            accounts::run(&system.accounts(), &account, Operation::Remove).await
         };
         assert_eq!(world.on_site(VERONA, remove).await, Some(Ok(())));
         let refusal = world.create_account(VERONA, "romeo").await.unwrap_err();
@@ -325,7 +325,7 @@ fn a_removed_account_loses_its_rights_at_addresses_that_have_left_a_removed_site
         assert_eq!(rights().await, [true; 3]);
         let old = BareJid::new(romeo.bare()).unwrap();
         let remove = async move |system: muster_actors::System| {
-            Operation::Remove.run(&system.accounts(), &old).await
+            accounts::run(&system.accounts(), &old, Operation::Remove).await
         };
         assert_eq!(world.on_site(VERONA, remove).await, Some(Ok(())));
         assert_eq!(rights().await, [false; 3]);

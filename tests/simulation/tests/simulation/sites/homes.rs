@@ -2,7 +2,7 @@
 
 use muster_actors::storage::Batch;
 use muster_proto::BareJid;
-use muster_proto::accounts::Operation;
+use muster_proto::accounts::{self, Operation};
 use muster_proto::site::homes::HomeState;
 use muster_proto::site::homes::decisions::{GRACE, REMOVED_KEPT};
 use muster_sites::HasSite;
@@ -70,7 +70,7 @@ fn of_concurrent_creations_one_succeeds_and_a_removed_name_is_free_for_every_sit
 
             let address = BareJid::new(&account(name)).unwrap();
             let remove = async move |system: muster_actors::System| {
-                Operation::Remove.run(&system.accounts(), &address).await
+                accounts::run(&system.accounts(), &address, Operation::Remove).await
             };
             world.on_site(home, remove).await.unwrap().unwrap();
             let next = SiteId((home.0 + 1) % 3);

@@ -3,8 +3,8 @@
 use muster_actors::System;
 use muster_actors::storage::Batch;
 use muster_proto::BareJid;
-use muster_proto::accounts::Operation;
 use muster_proto::accounts::stored::{ACCOUNTS, CREDENTIALS};
+use muster_proto::accounts::{self, Operation};
 use muster_proto::archive::ARCHIVE;
 use muster_proto::invitations::{INVITATIONS, Invitation, Token};
 use muster_proto::machine::Timestamp;
@@ -468,8 +468,9 @@ fn an_invitation_with_a_reserved_name_works_once_after_its_owner_has_moved() {
         let nurse = BareJid::new(&account("nurse")).unwrap();
         world.create_account(VERONA, "juliet").await.unwrap();
         let name = nurse.clone();
-        let claim =
-            async move |system: System| Operation::ClaimName.run(&system.accounts(), &name).await;
+        let claim = async move |system: System| {
+            accounts::run(&system.accounts(), &name, Operation::ClaimName).await
+        };
         world.on_site(VERONA, claim).await.unwrap().unwrap();
         let token = Token::new(BareJid::new(&owner).unwrap(), [7; 12]);
         let name = Some(nurse.to_string());

@@ -3,7 +3,7 @@
 
 use muster_actors::System;
 use muster_proto::BareJid;
-use muster_proto::accounts::Operation;
+use muster_proto::accounts::{self, Operation};
 use muster_proto::archive::{ARCHIVE, HISTORY};
 use muster_proto::room::MEMBERSHIPS;
 use muster_proto::session::roster::{REQUESTS, ROSTER};
@@ -273,8 +273,7 @@ fn a_late_write_of_a_removal_does_not_undo_a_later_removal() {
                 world.create_account(VERONA, "tybalt").await.unwrap();
                 let address = BareJid::new(&account("tybalt")).unwrap();
                 let remove = async move |system: System| {
-                    Operation::Remove
-                        .run(&system.accounts(), &address)
+                    accounts::run(&system.accounts(), &address, Operation::Remove)
                         .await
                         .is_ok()
                 };

@@ -178,8 +178,7 @@ fn an_account_that_is_removed_during_a_cut_leaves_its_groups_afterwards() {
         world.cut_off(MANTUA);
         sleep(seconds(20)).await;
         let remove = async |system: System| {
-            Operation::Remove
-                .run(&system.accounts(), &address("romeo"))
+            muster_proto::accounts::run(&system.accounts(), &address("romeo"), Operation::Remove)
                 .await
         };
         assert_eq!(world.on_site(MANTUA, remove).await, Some(Ok(())));

@@ -1,10 +1,11 @@
-//! The numbers of sessions.
+//! The numbers of sessions and of connections.
 
 use std::fmt;
 
+use muster_ids::Incarnation;
 use serde::{Deserialize, Serialize};
 
-use super::Timestamp;
+use crate::machine::Timestamp;
 
 /// Identifies a session within its entity: the time of its start in microseconds, raised
 /// above all earlier ids.
@@ -38,4 +39,13 @@ impl fmt::Display for SessionId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.fmt(f)
     }
+}
+
+/// A connection on any node of the cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct SocketId {
+    /// The incarnation of the node: unique in the cluster for all time.
+    pub node: Incarnation,
+    /// The number of the connection on that node.
+    pub number: u64,
 }

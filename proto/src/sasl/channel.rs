@@ -1,6 +1,6 @@
 //! The transport of a stream, and the facts about its TLS connection.
 
-use jid::BareJid;
+use jid::{BareJid, dns_name};
 use serde::{Deserialize, Serialize};
 
 /// The transport of a stream.
@@ -73,5 +73,22 @@ impl TlsInfo {
                 .find(|(known, _)| *known == name)
                 .map(|(_, data)| data),
         }
+    }
+
+    /// Whether the certificate of the other server is valid for this domain (RFC 6125 §6.4).
+    pub fn certifies(&self, domain: &str) -> bool {
+        let domain = dns_name(domain).to_lowercase();
+        self.server_names
+            .iter()
+            .any(|name| matches_wildcard(&name.to_lowercase(), &domain))
+    }
+}
+
+/// Whether a name of a certificate matches. A wildcard stands for one whole label, the
+/// leftmost (RFC 9525 §6.3).
+pub fn matches_wildcard(pattern: &str, name: &str) -> bool {
+    match pattern.strip_prefix("*.") {
+        Some(parent) => name.split_once('.').is_some_and(|(_, rest)| rest == parent),
+        None => pattern == name,
     }
 }

@@ -1,29 +1,14 @@
-//! The two owners of archives: rooms and accounts.
+//! A room as the owner of an archive.
 
 use jid::{BareJid, Jid};
 use minidom::Element;
 
-use super::{ARCHIVE, Archiving, HISTORY, LongSearch};
+use crate::archive::{Archiving, HISTORY, LongSearch, reading_points};
 use crate::machine::{Env, Step};
 use crate::room::Room;
-use crate::session::Session;
 use crate::stanza::{Stanza, StanzaError};
 use crate::store::{Log, Select, StoreError};
 use crate::xml::Serialized;
-
-/// The cost of a read from an archive, in points of `limits.work_per_minute_max`.
-const READING_POINTS: u64 = 10;
-/// Bytes of archived messages that are read for one more point.
-const BYTES_PER_POINT: usize = 64 * 1024;
-
-/// The cost of reading some hundred entries with this total size.
-pub fn reading_points(bytes: usize) -> u64 {
-    READING_POINTS + (bytes / BYTES_PER_POINT) as u64
-}
-
-/// Whether a check of the limits of an account's archive is in progress.
-#[derive(Clone, Debug, Default)]
-struct RetentionCheck(bool);
 
 impl Archiving for Room {
     fn log() -> Log<Vec<u8>> {
@@ -74,41 +59,5 @@ impl Archiving for Room {
 
     fn long_search(&mut self, requester: Option<&Jid>, env: &Env<'_>) -> Option<&mut LongSearch> {
         self.long_search(requester, env)
-    }
-}
-
-impl Archiving for Session {
-    fn log() -> Log<Vec<u8>> {
-        ARCHIVE.raw()
-    }
-
-    fn archive_owner(&self) -> &BareJid {
-        &self.address
-    }
-
-    fn newest_id(&self) -> u64 {
-        self.last_archive_id
-    }
-
-    fn send_result(&mut self, result: Stanza, step: &mut Step<'_, Self>) {
-        let requester = self
-            .resources
-            .iter()
-            .find(|client| result.to.as_ref() == Some(&client.jid));
-        if let Some(sid) = requester.map(|client| client.sid) {
-            self.deliver(sid, result, step);
-        }
-    }
-
-    fn retention_check_running(&mut self) -> &mut bool {
-        &mut self.transient().value::<RetentionCheck>().0
-    }
-
-    fn charge_reading(&mut self, _: Option<&Jid>, bytes: usize, env: &Env<'_>) {
-        self.charge_work(reading_points(bytes), env);
-    }
-
-    fn long_search(&mut self, _: Option<&Jid>, _: &Env<'_>) -> Option<&mut LongSearch> {
-        Some(self.long_search())
     }
 }

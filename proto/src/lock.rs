@@ -12,7 +12,7 @@ use std::time::Duration;
 use jid::BareJid;
 use muster_backoff::Backoff;
 
-use super::{AccountEnvironment, AccountError, Change, Message, Operation, Outcome};
+use crate::accounts::{AccountEnvironment, AccountError, Change, Message, Operation, Outcome};
 use crate::authorization::IssuingToken;
 use crate::machine::{Clocks, ClusterTime, SKEW_MAX, Timestamp};
 use crate::options::Options;
