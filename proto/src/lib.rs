@@ -7,80 +7,48 @@
 //! Begin with `machine`, which defines a state machine and its steps. Then read `stream` for one
 //! connection, `session` for the sessions of one account, and `room` for a group chat. Stanzas come
 //! from `muster_xml`, and the interface of the store from `muster_store`.
+//!
+//! # Groups
+//!
+//! Each folder is a group of modules, and imports only from the groups before it:
+//!
+//! | group | what belongs there |
+//! |---|---|
+//! | `base` | tools that know no setting and no account: time, hashes, text formats, containers |
+//! | `model` | settings, records, rights and orders, with the decisions that need only this data |
+//! | `entities` | the state machines, and the code that runs in their steps |
+//! | `operations` | asynchronous work on the store, such as the removal of an account |
+//! | `stream` | the protocol of one connection |
+//!
+//! `tests/tidy/proto_layers.rs` also orders the modules within each group.
+//!
+//! Other crates do not see the groups: this file gives each module one public name, such as
+//! `muster_proto::session`. A subject with parts in several groups, such as `rules`, has the same
+//! name in each, and this file joins the parts. Inside the crate, an import names its group.
 
-pub mod accounts;
-mod address_kind;
-pub mod archive;
-pub mod audit;
-pub mod author;
-pub mod authorization;
-pub mod choices;
-pub mod classify;
-pub mod codecs;
-pub mod component;
-pub mod datetime;
-mod defaults;
-pub mod disco;
-pub mod domains;
-pub mod doubt;
-pub mod ended_rights;
-pub mod events;
-pub mod export;
-pub mod external;
-mod feature_table;
-pub mod federation;
-mod foreign_authors;
-pub mod groups;
-mod hash;
-pub mod hooks;
-pub mod host;
-mod ids;
-pub mod imported;
-pub mod invitations;
-pub mod lists;
-mod lock;
-pub mod machine;
-pub mod maintenance;
-pub mod names;
-pub mod networks;
-#[cfg(feature = "next-version")]
-pub mod next;
-pub mod options;
-mod order;
-mod outsiders;
-mod partition;
-pub mod profile;
-pub mod pubsub;
-pub mod push;
-mod push_provider;
-mod receivers;
-pub mod registries;
-pub mod remote_domain;
-mod revision_record;
-pub mod revisions;
-pub mod room;
-mod room_defaults;
-mod roster;
-pub mod rules;
-pub mod runtime_settings;
-pub mod sasl;
-pub mod secret;
-pub mod session;
-pub mod share;
-pub mod site;
-pub mod sm_queue;
-pub mod sorted_map;
-mod store_errors;
+mod base;
+mod entities;
+mod model;
+mod operations;
 pub mod stream;
-pub mod stun_turn;
-mod suspension;
 #[doc(hidden)]
 pub mod testing;
-mod time;
-pub mod token_bucket;
-pub mod upload;
-pub mod uri;
-pub mod write_queue;
+
+pub use base::{
+    codecs, datetime, disco, doubt, networks, secret, sorted_map, token_bucket, uri, write_queue,
+};
+#[cfg(feature = "next-version")]
+pub use entities::next;
+pub use entities::{
+    component, ended_rights, external, hooks, host, machine, pubsub, remote_domain, room, session,
+    sm_queue,
+};
+pub use model::{
+    audit, author, authorization, choices, classify, domains, federation, imported, invitations,
+    lists, maintenance, options, profile, push, registries, revisions, runtime_settings, sasl,
+    share, stun_turn, upload,
+};
+pub use operations::export;
 
 pub use jid::{BareJid, FullJid, Jid};
 pub use minidom::Element;
@@ -88,3 +56,48 @@ pub use muster_store as store;
 pub use muster_wire as wire;
 pub use muster_xml::{self as xml, form, ns, stanza};
 pub use stanza::Stanza;
+
+/// Accounts: their records, and the operations that create, change and remove them.
+pub mod accounts {
+    pub use crate::model::accounts::*;
+    pub use crate::operations::accounts::*;
+}
+
+/// Archives of accounts and rooms (XEP-0313).
+pub mod archive {
+    pub use crate::entities::archive::*;
+    pub use crate::model::archive::*;
+    pub use crate::operations::archive::*;
+}
+
+/// Events for external programs.
+pub mod events {
+    pub use crate::entities::events::*;
+    pub use crate::model::events::*;
+}
+
+/// Shared groups.
+pub mod groups {
+    pub use crate::model::groups::*;
+    pub use crate::operations::groups::*;
+}
+
+/// Names that can get another holder.
+pub mod names {
+    pub use crate::model::names::*;
+    pub use crate::operations::names::*;
+}
+
+/// Delivery rules.
+pub mod rules {
+    pub use crate::entities::rules::*;
+    pub use crate::model::rules::*;
+    pub use crate::operations::rules::*;
+}
+
+/// Sites: several clusters that serve the same domains.
+pub mod site {
+    pub use crate::entities::site::*;
+    pub use crate::model::site::*;
+    pub use crate::operations::site::*;
+}

@@ -30,67 +30,67 @@ const EXCEPTIONS: &[(&str, &str, &str)] = &[
         "nodes are a kind of entity, and accounts and rooms share the archive code and limit its queries",
     ),
     (
-        "proto/src/room/stored_names.rs",
+        "proto/src/entities/room/stored_names.rs",
         "slow_mode mentions occupant_id",
         "the format of stored rooms",
     ),
     (
-        "proto/src/archive/remains.rs",
+        "proto/src/model/archive/remains.rs",
         "RETRACT OCCUPANT_ID occupant_id",
         "the format of stored tombstones, which commands read and write without a node",
     ),
     (
-        "proto/src/room/disco.rs",
+        "proto/src/entities/room/disco.rs",
         "COMMANDS",
         "lists the commands that features have registered",
     ),
     (
-        "proto/src/options.rs",
+        "proto/src/model/options.rs",
         "*",
         "the settings of the operator, also those of features",
     ),
     (
-        "proto/src/authorization.rs",
+        "proto/src/model/authorization.rs",
         "privileges",
         "one function decides all rights",
     ),
     (
-        "proto/src/session/roster/query.rs",
+        "proto/src/entities/session/roster/query.rs",
         "privileges",
         "asks that function whether a component may read a roster",
     ),
     (
-        "proto/src/classify/",
+        "proto/src/model/classify/",
         "*",
         "one table says what each kind of payload means to a user",
     ),
     (
-        "proto/src/foreign_authors.rs",
+        "proto/src/model/foreign_authors.rs",
         "MENTIONS mentions",
         "one table says where each kind of payload names its author",
     ),
     (
-        "proto/src/events/texts.rs",
+        "proto/src/model/events/texts.rs",
         "*",
         "a journal must tell texts from private data, whichever features exist",
     ),
     (
-        "proto/src/export.rs",
+        "proto/src/operations/export.rs",
         "PRIVATE vcard",
         "the format of XEP-0227 has a place for each",
     ),
     (
-        "proto/src/profile.rs",
+        "proto/src/model/profile.rs",
         "vcard",
         "declares the table, which exports and imports also use",
     ),
     (
-        "proto/src/pubsub/managed.rs",
+        "proto/src/entities/pubsub/managed.rs",
         "vcard vcard4 VCARD4_NODE",
         "the rights of a node depend on whether it is a part of a profile",
     ),
     (
-        "proto/src/room/persist.rs",
+        "proto/src/entities/room/persist.rs",
         "vcard",
         "a room that becomes temporary keeps its avatar",
     ),
@@ -105,37 +105,37 @@ const EXCEPTIONS: &[(&str, &str, &str)] = &[
         "its elements are no stanzas, so the stream reads them",
     ),
     (
-        "proto/src/session/",
+        "proto/src/entities/session/",
         "CARBONS carbons",
         "an unacknowledged copy is delivered again as its original",
     ),
     (
-        "proto/src/sm_queue.rs",
+        "proto/src/entities/sm_queue.rs",
         "carbons",
         "so the queue must keep such a copy through a failover",
     ),
     (
-        "proto/src/rules/ask.rs",
+        "proto/src/entities/rules/ask.rs",
         "carbons",
         "a filter must not forge such a copy",
     ),
     (
-        "proto/src/session/guests.rs",
+        "proto/src/entities/session/guests.rs",
         "PUSH",
         "guests must not reach other servers through an app server",
     ),
     (
-        "proto/src/pubsub/private.rs",
+        "proto/src/entities/pubsub/private.rs",
         "BOOKMARKS STORAGE_BOOKMARKS bookmarks",
         "the rule applies while stored nodes are decoded, where no hook runs",
     ),
     (
-        "proto/src/pubsub/",
+        "proto/src/entities/pubsub/",
         "CAPS HINTS",
         "capabilities select the receivers of events, which no server stores",
     ),
     (
-        "proto/src/pubsub/",
+        "proto/src/entities/pubsub/",
         "AVATAR_METADATA avatars",
         "this item stays in memory, because each presence needs it",
     ),
@@ -281,7 +281,7 @@ fn no_core_file_names_a_feature() {
             found.extend(
                 ["muster_features", "impl Feature for"]
                     .into_iter()
-                    .filter(|it| code.contains(it) && path != "proto/src/events/writing.rs"),
+                    .filter(|it| code.contains(it) && path != "proto/src/entities/events/mod.rs"),
             );
             let advice = |name| {
                 format!(

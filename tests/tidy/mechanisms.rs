@@ -7,10 +7,10 @@ use crate::{assert_none, sources};
 const REPLY_PRODUCERS: &[&str] = &[
     "proto/store/",
     "actors/storage/",
-    "proto/src/lists/",
-    "proto/src/site/reads.rs",
-    "proto/src/machine/gather.rs",
-    "proto/src/room/history.rs",
+    "proto/src/model/lists/",
+    "proto/src/model/site/reads.rs",
+    "proto/src/entities/machine/gather.rs",
+    "proto/src/entities/room/history.rs",
     "actors/src/account_providers/providers.rs",
     "actors/src/services/broadcasts.rs",
     "actors/src/entity/",
@@ -21,8 +21,8 @@ const REPLY_PRODUCERS: &[&str] = &[
 /// repeated after a conflict.
 const SINGLE_SWAPS: &[&str] = &[
     "proto/store/",
-    "proto/src/accounts/stored.rs",
-    "proto/src/site/homes/stored.rs",
+    "proto/src/model/accounts/stored.rs",
+    "proto/src/model/site/homes/stored.rs",
     "node/accounts/src/totp.rs",
 ];
 
@@ -133,7 +133,7 @@ const MECHANISMS: &[(&str, &[&str], &str)] = &[
     ),
     (
         "Effect::Ask(Box",
-        &["proto/src/machine/ask.rs"],
+        &["proto/src/entities/machine/ask.rs"],
         "`Step::ask`",
     ),
     // Clocks.
@@ -154,12 +154,12 @@ const MECHANISMS: &[(&str, &[&str], &str)] = &[
     ),
     (
         "from_millis(env.date",
-        &["proto/src/session/daily_quota.rs"],
+        &["proto/src/entities/session/daily_quota.rs"],
         "`Env::now` for a rate limit",
     ),
     (
         "from_millis(step.date",
-        &["proto/src/session/daily_quota.rs"],
+        &["proto/src/entities/session/daily_quota.rs"],
         "`Env::now` for a rate limit",
     ),
     // Retries.
@@ -358,14 +358,14 @@ fn every_permanent_task_is_supervised() {
 fn the_interface_of_machines_names_no_machine() {
     let (_, text) = sources()
         .into_iter()
-        .find(|(name, _)| name == "proto/src/machine.rs")
+        .find(|(name, _)| name == "proto/src/entities/machine/mod.rs")
         .unwrap();
     let named = ["session::", "room::", "site::", "accounts::"]
         .into_iter()
         .filter(|path| text.contains(path));
     assert_none(
         named
-            .map(|path| format!("proto/src/machine.rs names {path}"))
+            .map(|path| format!("proto/src/entities/machine/mod.rs names {path}"))
             .collect::<Vec<_>>(),
     );
 }

@@ -329,7 +329,7 @@ fn crates_import_only_what_the_arrows_allow() {
 const PLACES: [(&str, &[&str], &str); 5] = [
     (
         "target: \"muster::audit",
-        &["proto/src/audit.rs", "node/base/src/log.rs"],
+        &["proto/src/model/audit.rs", "node/base/src/log.rs"],
         "`audit!` adds the credential and the site",
     ),
     (
@@ -407,7 +407,7 @@ fn only_the_provider_reads_and_writes_stored_accounts() {
         "node/cli/src/backup.rs",
         "node/tenants/state/src/choices.rs",
         "node/files/src/mark.rs",
-        "proto/src/archive/clock.rs",
+        "proto/src/model/archive/clock.rs",
         // These maintain the store's copy of the accounts of another system.
         "accounts/mirror.rs",
         "node/directory/sync/",

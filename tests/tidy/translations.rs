@@ -19,9 +19,9 @@ const PAGES: [&str; 8] = [
 ];
 /// Other files all of whose errors can reach a page.
 const ERROR_FILES: [&str; 4] = [
-    "proto/src/accounts/mod.rs",
-    "proto/src/accounts/operations.rs",
-    "proto/src/accounts/quota.rs",
+    "proto/src/model/accounts/mod.rs",
+    "proto/src/operations/accounts/mod.rs",
+    "proto/src/operations/accounts/quota.rs",
     "actors/src/services/registration.rs",
 ];
 /// The file whose macro `conditions!` has the usual text of each stanza error.

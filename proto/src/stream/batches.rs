@@ -3,7 +3,7 @@
 
 use super::framing::StreamStep;
 use super::{Effect, State, Stream};
-use crate::session::SmEvent;
+use crate::entities::session::SmEvent;
 use crate::stanza::Kind;
 
 /// The number of effects that ends a batch.

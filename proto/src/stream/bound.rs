@@ -4,9 +4,9 @@ use jid::{BareJid, FullJid, Jid};
 
 use super::framing::{Framing, StreamStep};
 use super::{Effect, Peer, Profile, State, Stream, StreamCondition, StreamError, websocket};
-use crate::machine::{Env, SessionRequest};
+use crate::entities::machine::{Env, SessionRequest};
+use crate::model::sasl::device_passwords;
 use crate::ns;
-use crate::sasl::device_passwords;
 use crate::stanza::{Condition, ErrorType, IqType, Kind, Stanza, StanzaError};
 use crate::xml::{Build, el};
 

@@ -16,8 +16,8 @@ use std::time::Duration;
 use super::framing::{Framing, StreamStep};
 use super::relay::{self, RelayFrame};
 use super::{Effect, Input, Profile, State, Stream, StreamError};
-use crate::machine::ClusterTime;
-use crate::session::SmEvent;
+use crate::entities::machine::ClusterTime;
+use crate::entities::session::SmEvent;
 
 // queue: Stanzas for a server or component during a planned close | {CONFIRM_TIME_MAX} for its confirmation | FIFO | on the next connection | The stream closes, and unconfirmed stanzas can repeat.
 

@@ -14,9 +14,9 @@ use super::management::SmCounters;
 use super::{
     AuthenticatedClient, Effect, Peer, Profile, State, Stream, StreamCondition, StreamError,
 };
-use crate::machine::{Env, Resumption, SessionRequest};
-use crate::sasl::Failure;
-use crate::site::Location;
+use crate::entities::machine::{Env, Resumption, SessionRequest};
+use crate::model::sasl::Failure;
+use crate::model::site::Location;
 use crate::stanza::{Condition, Stanza, StanzaError};
 use crate::xml::reader::Header;
 

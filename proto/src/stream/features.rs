@@ -3,11 +3,11 @@
 use minidom::Element;
 
 use super::{Channel, Peer, State, Stream, register, tasks};
-use crate::machine::Env;
+use crate::entities::machine::Env;
+use crate::model::options::Domain;
+use crate::model::sasl::bearer::BearerSupport;
+use crate::model::sasl::{Hash, Mechanism};
 use crate::ns;
-use crate::options::Domain;
-use crate::sasl::bearer::BearerSupport;
-use crate::sasl::{Hash, Mechanism};
 use crate::xml::{Build, el};
 
 impl Stream {

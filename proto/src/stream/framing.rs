@@ -7,7 +7,7 @@ use minidom::Element;
 use serde::{Deserialize, Serialize};
 
 use super::{Effect, websocket};
-use crate::machine::Env;
+use crate::entities::machine::Env;
 use crate::ns;
 use crate::stanza::{Stanza, StanzaError};
 use crate::xml::writer;

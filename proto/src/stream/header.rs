@@ -8,10 +8,10 @@ use super::relay::RelayEffect;
 use super::{
     Channel, ClaimedAccount, Effect, Peer, Profile, State, Stream, StreamCondition, StreamError,
 };
-use crate::machine::Env;
+use crate::entities::machine::Env;
+use crate::model::sasl::{Credentials, Hash};
+use crate::model::site::Location;
 use crate::ns;
-use crate::sasl::{Credentials, Hash};
-use crate::site::Location;
 use crate::store::StoreError;
 use crate::xml::reader::Header;
 use crate::xml::writer;

@@ -13,18 +13,18 @@ use super::relay::with_initial_response;
 use super::{
     AuthenticatedClient, Channel, Effect, Input, Peer, State, Stream, StreamCondition, StreamError,
 };
-use crate::machine::{Env, SessionRequest};
-use crate::ns;
-use crate::options::Domain;
-use crate::sasl::bearer::BearerError;
-use crate::sasl::device_passwords::VISITING;
-use crate::sasl::upgrade::Upgrade;
-use crate::sasl::verifier::{Verifier, VerifierQuery, WantedVerifier};
-use crate::sasl::{
+use crate::entities::machine::{Env, SessionRequest};
+use crate::entities::session::stream_management::guest_of;
+use crate::model::options::Domain;
+use crate::model::sasl::bearer::BearerError;
+use crate::model::sasl::device_passwords::VISITING;
+use crate::model::sasl::upgrade::Upgrade;
+use crate::model::sasl::verifier::{Verifier, VerifierQuery, WantedVerifier};
+use crate::model::sasl::{
     Credentials, Exchange, Failure, Mechanism, Refusal, SaslContext, Step, account_named,
 };
-use crate::session::stream_management::guest_of;
-use crate::site::Location;
+use crate::model::site::Location;
+use crate::ns;
 use crate::xml::{Build, el};
 
 /// The failed logins after which a connection is closed (RFC 6120 §6.4.5).
@@ -56,7 +56,7 @@ pub(super) struct LoginState {
 #[derive(Debug, Default)]
 pub(super) struct PresentedTokens {
     /// The invitation to create an account.
-    pub(super) invitation: Option<crate::invitations::Token>,
+    pub(super) invitation: Option<crate::model::invitations::Token>,
     /// The last part of the resource of a client with a token (XEP-0484). A revocation finds the
     /// session by this part.
     pub(super) device: Option<String>,

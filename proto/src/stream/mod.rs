@@ -33,7 +33,7 @@ mod websocket;
 
 use jid::{BareJid, FullJid};
 
-pub use crate::sasl::{Channel, TlsInfo};
+pub use crate::model::sasl::{Channel, TlsInfo};
 pub use error::{CloseReason, StreamCondition, StreamError};
 pub use framing::Framing;
 pub use header::offered_hashes;
@@ -42,14 +42,14 @@ pub use management::WriteOutcome;
 pub use muster_xml::stream::Profile;
 pub use register::Registrant;
 
-use crate::invitations::Token;
-use crate::machine::{Resumption, SessionRequest};
-use crate::sasl::bearer::{BearerCheck, BearerVerdict};
-use crate::sasl::tokens::ClientTokens;
-use crate::sasl::upgrade::NewKeys;
-use crate::sasl::verifier::{Verifier, VerifierQuery};
-use crate::sasl::{Credentials, Derivation, Derived, PasswordCheck, Refusal};
-use crate::session::SmEvent;
+use crate::entities::machine::{Resumption, SessionRequest};
+use crate::entities::session::SmEvent;
+use crate::model::invitations::Token;
+use crate::model::sasl::bearer::{BearerCheck, BearerVerdict};
+use crate::model::sasl::tokens::ClientTokens;
+use crate::model::sasl::upgrade::NewKeys;
+use crate::model::sasl::verifier::{Verifier, VerifierQuery};
+use crate::model::sasl::{Credentials, Derivation, Derived, PasswordCheck, Refusal};
 use crate::stanza::{Condition, Stanza, StanzaError};
 use crate::store::StoreError;
 use crate::xml::reader::Reader;
@@ -106,7 +106,7 @@ pub enum Input<'a> {
     /// handled stanzas if it is known.
     NotResumed(Option<u32>),
     /// The answer to [`relay::RelayEffect::FindHashes`]. `None`: the home has not answered.
-    Hashes(Option<Vec<crate::sasl::Hash>>),
+    Hashes(Option<Vec<crate::model::sasl::Hash>>),
     /// A control frame from the other site of a relay.
     Relay(relay::RelayFrame),
     /// The connection to the home has ended or could not be made. The text is for the log.
@@ -184,7 +184,7 @@ pub enum Effect {
         gives_up: bool,
     },
     /// Send an order to the session of this account.
-    Order(BareJid, crate::machine::Order),
+    Order(BareJid, crate::entities::machine::Order),
     /// Add keys to the stored credentials, unless the password has changed ([`NewKeys::add_to`]).
     /// Answer with [`Input::KeysSaved`].
     SaveKeys {
@@ -385,7 +385,7 @@ enum Peer {
 struct ClaimedAccount {
     account: BareJid,
     /// The hashes for which the account has keys.
-    hashes: Vec<crate::sasl::Hash>,
+    hashes: Vec<crate::model::sasl::Hash>,
     /// The stored credentials, for the first login.
     credentials: Option<Option<Credentials>>,
     /// The home has not reported the hashes. So the offer can contain a mechanism for which the

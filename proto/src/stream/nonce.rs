@@ -2,8 +2,8 @@
 
 use data_encoding::HEXLOWER;
 
-use crate::machine::Env;
-use crate::sasl::Hash;
+use crate::entities::machine::Env;
+use crate::model::sasl::Hash;
 
 /// A source of ids and nonces.
 #[derive(Debug)]

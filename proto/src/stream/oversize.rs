@@ -8,9 +8,9 @@ use minidom::Element;
 
 use super::framing::StreamStep;
 use super::{Effect, Profile, State, Stream, StreamCondition, StreamError, WriteOutcome};
-use crate::machine::Env;
+use crate::entities::machine::Env;
+use crate::entities::sm_queue::is_ahead;
 use crate::ns;
-use crate::sm_queue::is_ahead;
 use crate::stanza::{Condition, IqType, Kind, Stanza, StanzaError};
 use crate::xml::limits::{Outbound, server_bytes_max};
 use crate::xml::{Build, el};

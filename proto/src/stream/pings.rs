@@ -13,12 +13,12 @@ use std::io::Write as _;
 use super::Stream;
 use super::framing::StreamStep;
 use super::management::SmCounters;
-use crate::external::partition;
-use crate::external::pings::{ID_PREFIX, is_answer, server_prefix};
-use crate::machine::Resumption;
+use crate::entities::external::partition;
+use crate::entities::external::pings::{ID_PREFIX, is_answer, server_prefix};
+use crate::entities::machine::Resumption;
+use crate::entities::session::SmEvent;
+use crate::entities::sm_queue::is_ahead;
 use crate::ns;
-use crate::session::SmEvent;
-use crate::sm_queue::is_ahead;
 use crate::stanza::Stanza;
 
 /// The pings of a connection.

@@ -10,7 +10,7 @@ use super::framing::StreamStep;
 use super::oversize::without_content;
 use super::server::is_served;
 use super::{Effect, Profile, State, Stream, StreamCondition, StreamError};
-use crate::machine::Env;
+use crate::entities::machine::Env;
 use crate::stanza::{Condition, Stanza, StanzaError};
 
 impl Stream {

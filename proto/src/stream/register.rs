@@ -6,12 +6,12 @@ use minidom::Element;
 
 use super::framing::StreamStep;
 use super::{Effect, State, Stream, StreamCondition, StreamError};
-use crate::accounts::registration::{check, no_invitation, value};
+use crate::entities::machine::Env;
 use crate::form::Form;
-use crate::invitations::Token;
-use crate::machine::Env;
+use crate::model::accounts::registration::{check, no_invitation, value};
+use crate::model::invitations::Token;
+use crate::model::options::{Domain, Inviters};
 use crate::ns;
-use crate::options::{Domain, Inviters};
 use crate::stanza::{Condition, IqType, Kind, Stanza, StanzaError};
 use crate::xml::{Build, el};
 

@@ -7,9 +7,9 @@ use minidom::Element;
 use super::framing::StreamStep;
 use super::login::{LoginMethod, LoginState, decode};
 use super::{Effect, State, Stream, StreamCondition, StreamError};
+use crate::model::sasl::upgrade::{NewKeys, TASK, Upgrade};
+use crate::model::sasl::{Failure, Step};
 use crate::ns;
-use crate::sasl::upgrade::{NewKeys, TASK, Upgrade};
-use crate::sasl::{Failure, Step};
 use crate::store::StoreError;
 use crate::xml::{Build, el};
 

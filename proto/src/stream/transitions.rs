@@ -9,9 +9,9 @@ use super::{
     Channel, CloseReason, Effect, Input, Peer, Profile, State, Stream, StreamCondition,
     StreamError, Timeout, messages,
 };
-use crate::machine::Env;
+use crate::entities::machine::Env;
+use crate::entities::session::SmEvent;
 use crate::ns;
-use crate::session::SmEvent;
 use crate::xml::reader::{Event, NONZA_BYTES_MAX, Reader};
 
 impl Stream {

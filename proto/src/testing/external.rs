@@ -8,7 +8,7 @@ use super::{Client, Replicated, World, counted, env, load};
 use crate::component::Component;
 use crate::external::{ExternalDomain, Protocol};
 use crate::machine::{ClusterTime, Effect, Input, Machine, SessionRequest};
-use crate::partition;
+use crate::model::partition;
 use crate::remote_domain::{Direction, RemoteDomain};
 
 type Machines<M> = BTreeMap<BareJid, Replicated<M>>;

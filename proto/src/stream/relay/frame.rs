@@ -7,7 +7,7 @@ use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::options::Options;
+use crate::model::options::Options;
 use crate::stream::{Framing, StreamError, TlsInfo};
 
 /// The maximum number of the stream's bytes in one frame.

@@ -1,8 +1,8 @@
 //! The home's side of a relayed stream. After the login it is a stream like any other.
 
 use super::{RelayEffect, RelayFrame, RelayedStream};
-use crate::machine::Env;
-use crate::site::SiteId;
+use crate::entities::machine::Env;
+use crate::model::site::SiteId;
 use crate::stream::framing::StreamStep;
 use crate::stream::header::is_language;
 use crate::stream::{Channel, Effect, Peer, State, Stream, StreamCondition, StreamError};

@@ -20,11 +20,11 @@ pub(super) use self::home::RelayedLogin;
 use super::framing::StreamStep;
 use super::login::{LoginMethod, LoginState};
 use super::{Channel, CloseReason, Effect, Framing, Input, Peer, State, Stream, StreamError};
-use crate::machine::Env;
+use crate::entities::machine::Env;
+use crate::model::sasl::bearer::BearerCheck;
+use crate::model::sasl::{Failure, Step};
+use crate::model::site::{Location, SiteId};
 use crate::ns;
-use crate::sasl::bearer::BearerCheck;
-use crate::sasl::{Failure, Step};
-use crate::site::{Location, SiteId};
 use crate::xml::reader::Reader;
 use crate::xml::{Build, el, writer};
 

@@ -11,8 +11,8 @@ use super::super::{Channel, Effect, Peer, State, Stream, StreamCondition, Stream
 use super::{
     DialbackClaim, Phase, dialback_key, is_federated, is_served, may_be_bidirectional, parse_domain,
 };
-use crate::federation::Certificates;
-use crate::machine::Env;
+use crate::entities::machine::Env;
+use crate::model::federation::Certificates;
 use crate::ns;
 use crate::stanza::Condition;
 use crate::xml::reader::Header;

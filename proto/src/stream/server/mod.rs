@@ -16,12 +16,12 @@ use super::{
     AuthenticatedClient, Channel, CloseReason, Effect, Peer, State, Stream, StreamCondition,
     StreamError,
 };
-use crate::machine::SessionRequest;
+use crate::entities::machine::SessionRequest;
+use crate::entities::remote_domain::Direction;
+use crate::model::options::{Options, RemoteKind};
+use crate::model::sasl::Hash;
+pub use crate::model::sasl::channel::matches_wildcard;
 use crate::ns;
-use crate::options::{Options, RemoteKind};
-use crate::remote_domain::Direction;
-use crate::sasl::Hash;
-pub use crate::sasl::channel::matches_wildcard;
 use crate::xml::el;
 use crate::xml::reader::Header;
 
@@ -267,7 +267,7 @@ fn is_federated(options: &Options, domain: &BareJid) -> bool {
 /// The dialback key for the stream `id` from `from` to `to` (XEP-0185). All nodes
 /// compute the same key.
 pub(super) fn dialback_key(server_secret: &[u8], to: &str, from: &str, id: &str) -> String {
-    let secret = HEXLOWER.encode(&crate::secret::derive(server_secret, "dialback"));
+    let secret = HEXLOWER.encode(&crate::base::secret::derive(server_secret, "dialback"));
     HEXLOWER.encode(&Hash::Sha256.hmac(secret.as_bytes(), format!("{to} {from} {id}").as_bytes()))
 }
 

@@ -1,0 +1,137 @@
+//! Creation and inspection of rooms by administrators. The server sends these requests from its own
+//! address, on behalf of the administration API.
+
+use serde_json::{Value, json};
+
+use super::Room;
+use super::affiliations::{Affiliation, Entry};
+use super::config::{Config, TEXT_BYTES_MAX, Whois, too_long};
+use crate::entities::machine::Step;
+use crate::ns;
+use crate::stanza::{Condition, Stanza};
+use crate::xml::el;
+
+impl Room {
+    /// Makes a persistent room that is open at once. The request has its name and its first owner.
+    ///
+    /// `Room::iq` has checked that the server itself is the sender, and that the domain's quota has
+    /// space for a new room.
+    pub(super) fn create_by_admin(&mut self, iq: Stanza, step: &mut Step<'_, Self>) {
+        // After a failover, the new owner node runs an unanswered request again. The locked room
+        // that the first run created is then no conflict.
+        let is_begun = self.locked && step.is_repeating();
+        // `is_busy`: another request of this room waits for the store.
+        if self.exists && !is_begun || self.writing.is_busy() {
+            return step.refuse(&iq, Condition::Conflict.text("This room exists already."));
+        }
+        let Some(requested) = iq.child("room", ns::INSPECTION) else {
+            return step.refuse(&iq, Condition::BadRequest);
+        };
+
+        let initial = Config::initial(step.options);
+        let is = |name: &str, default: bool| {
+            requested
+                .attr(name)
+                .map_or(default, |value| value == "true")
+        };
+        let config = Config {
+            name: requested.attr("name").unwrap_or_default().to_owned(),
+            persistent: true,
+            public: is("public", initial.public),
+            members_only: is("members-only", initial.members_only),
+            ..initial
+        };
+
+        if config.name.len() > TEXT_BYTES_MAX {
+            return step.refuse(&iq, too_long("name"));
+        }
+
+        // The room stays locked, and so invisible to users, until the store has it.
+        // `reconfigure` unlocks it.
+        if !is_begun {
+            self.create(requested.attr("public").is_none(), step);
+        }
+        // The room's secret key, from which it derives occupant ids (`key.rs`).
+        self.create_key(step);
+
+        let owner = requested
+            .attr("owner")
+            .and_then(|owner| jid::BareJid::new(owner).ok());
+        if let Some(owner) = &owner {
+            let entry = Entry {
+                affiliation: Affiliation::Owner,
+                ..Entry::default()
+            };
+            // `None`: no user has asked for this change.
+            self.set_affiliation(owner, Some(entry), None, step);
+        }
+
+        // The closure runs when the store has the room. If the write fails, the request is refused.
+        self.store_then(
+            self.writes_for_whole_room(&config),
+            iq,
+            step,
+            move |room, iq, step| {
+                // `None`: no setting of a feature changes.
+                room.reconfigure(config, None, step);
+                // The room owner gets a nickname for writing through the API. A failure does not
+                // undo the creation.
+                if let Some(owner) = &owner {
+                    drop(room.assign_nick(owner, step));
+                }
+
+                step.route(iq.result(None));
+            },
+        );
+    }
+
+    /// Whether the room has been created.
+    pub fn exists(&self) -> bool {
+        self.exists
+    }
+
+    /// A description of the room for administrators, as JSON.
+    pub fn inspect(&self) -> Value {
+        let occupant = |occupant: &super::Occupant| {
+            json!({
+                "nick": occupant.nick(),
+                "jid": occupant.user.as_str(),
+                "role": occupant.role.name(),
+                "affiliation": occupant.affiliation.name(),
+                "clients": occupant.sessions.len(),
+            })
+        };
+
+        let people = |affiliation| {
+            let entries = self.affiliations.iter();
+            let these = entries.filter(move |(_, entry)| entry.affiliation == affiliation);
+            these.map(|(user, _)| user.as_str()).collect::<Vec<_>>()
+        };
+
+        json!({
+            "jid": self.address.as_str(),
+            "name": self.config.name,
+            "description": self.config.description,
+            "subject": self.subject.message.as_ref().and_then(|message| message.child_text("subject")),
+            "persistent": self.config.persistent,
+            "public": self.config.public,
+            "reach": self.reach().name(),
+            "members_only": self.config.members_only,
+            "moderated": self.config.moderated,
+            "password": self.config.password.is_some(),
+            "anonymous": self.config.whois == Whois::Moderators,
+            "owners": people(Affiliation::Owner),
+            "admins": people(Affiliation::Admin),
+            // `granted_members` are the users who are members only through a shared group.
+            "members": people(Affiliation::Member).len() + self.granted_members().len(),
+            "banned": people(Affiliation::Outcast).len(),
+            "occupants": self.occupants.iter().map(occupant).collect::<Vec<_>>(),
+        })
+    }
+}
+
+/// A JSON text as the payload of an answer.
+pub fn payload(name: &'static str, value: &Value) -> minidom::Element {
+    use crate::xml::Build;
+    el(name, ns::INSPECTION).text_of(value.to_string())
+}

@@ -1,0 +1,206 @@
+//! Applies changes to a session. No other code modifies replicated state.
+//!
+//! The owner of the account applies each change when a step commits it, and the backup node applies
+//! the same change to its replica. A *shared message* is one message with copies for several
+//! clients. All its copies have the same number, their `copy_group`.
+//!
+//! `h` is the client's count of received stanzas (XEP-0198). `anonymous` marks a guest, whose
+//! account ends with its last session.
+
+use super::{Change, Offline, Resource, Roster, Session};
+use crate::entities::machine::SessionId;
+use crate::entities::sm_queue::{AckResult, SmQueue};
+
+/// The number of expired sessions that are remembered for one account.
+const ENDED_MAX: usize = 4;
+
+impl Session {
+    /// Applies one change, on the owner and on the replica alike.
+    pub(super) fn apply_change(&mut self, change: Change) {
+        match change {
+            Change::Exists => self.exists = true,
+            Change::Bound(resource, anonymous) => {
+                self.sid_last = resource.sid;
+                // Most accounts have one resource. The default capacity of four would take an
+                // eighth of the memory of an idle session.
+                self.resources.reserve_exact(1);
+                self.resources.push(resource);
+
+                // Only an account with clients replicates the contacts that it has
+                // from shared groups.
+                self.roster.set_online(true);
+                self.anonymous |= anonymous;
+                self.exists |= anonymous;
+            }
+            Change::Unbound(sid) => {
+                self.resources.retain(|resource| resource.sid != sid);
+                self.roster.set_online(!self.resources.is_empty());
+                if self.anonymous && self.resources.is_empty() {
+                    self.reset();
+                }
+            }
+            Change::Managed(..)
+            | Change::InboundHandled(..)
+            | Change::Sent(..)
+            | Change::Acked(..)
+            | Change::SharedReceived(_)
+            | Change::Detached(..)
+            | Change::Attached(..)
+            | Change::Expired(_)
+            | Change::ExpiredPruned(_) => self.apply_managed(change),
+            Change::Presence(sid, presence) => self.update_resource(sid, |resource| {
+                if presence.is_none() {
+                    // The unavailable presence has also gone to the receivers of directed presence
+                    // (RFC 6121 §4.6.3).
+                    resource.directed.clear();
+                }
+
+                let (stanza, priority) = presence.unzip();
+                resource.presence = stanza;
+                resource.priority = priority.unwrap_or_default();
+            }),
+            Change::Interested(sid) => {
+                self.update_resource(sid, |resource| resource.interested = true)
+            }
+            Change::Archived(id) => self.last_archive_id = id,
+            Change::Feature(change) => self.features.apply(change),
+            Change::ClientFeature(sid, change) => {
+                self.update_resource(sid, |resource| resource.features.apply(change));
+            }
+            Change::Directed(sid, to, on) => self.update_resource(sid, |resource| {
+                resource.directed.retain(|known| *known != to);
+                if on {
+                    resource.directed.push(to);
+                }
+            }),
+            Change::Item(contact, item) => self.roster.set(&contact, item),
+            // The shared groups whose members are contacts of the account have changed.
+            Change::Shared(updates) => self.roster.share(&self.address, updates),
+            Change::Request(contact, Some(request)) => drop(self.requests.insert(contact, request)),
+            Change::Request(contact, None) => drop(self.requests.remove(&contact)),
+            Change::OfflineStored(id) => {
+                self.offline.id_last = id;
+                self.offline.count += 1;
+            }
+            Change::OfflineBypassed => self.offline.count = self.offline.count.saturating_sub(1),
+            Change::OfflineSent(count, id) => self.offline.mark_sent(count, id),
+            Change::OfflineConfirmed(id) => self.offline.confirm(id),
+            Change::OfflineRequeued(id) => self.offline.requeue(id),
+            Change::Removed => self.reset(),
+            // This change has no content. It makes the step replicate the idempotency key of its
+            // input, so that a new owner recognises a repetition.
+            Change::InputRecorded => {}
+            #[cfg(feature = "next-version")]
+            Change::Steps(steps) => self.steps = steps.0,
+        }
+    }
+
+    /// Applies the changes of managed streams (XEP-0198).
+    fn apply_managed(&mut self, change: Change) {
+        match change {
+            Change::Managed(sid, managed) => {
+                self.update_resource(sid, |resource| resource.managed = Some(Box::new(managed)));
+            }
+            // The number of the client's own stanzas that the account has handled.
+            Change::InboundHandled(sid, number) => {
+                self.update_sm_queue(sid, |managed| managed.set_inbound_handled(number))
+            }
+            Change::Sent(sid, queued) => {
+                self.last_shared_number = self.last_shared_number.max(queued.copy_group);
+                self.update_sm_queue(sid, |managed| managed.push(queued));
+            }
+            Change::Acked(sid, h) => {
+                let acked = self.update_sm_queue(sid, |managed| managed.trim(h));
+                self.apply_ack_result(acked);
+            }
+            Change::SharedReceived(share) => self.mark_read(vec![share]),
+            Change::Detached(sid, detached) => {
+                self.update_sm_queue(sid, |managed| managed.detached = Some(detached));
+            }
+            Change::Attached(sid, socket, h) => {
+                self.update_resource(sid, |resource| resource.socket = socket);
+                let acked = self.update_sm_queue(sid, |managed| managed.resume(h));
+                self.apply_ack_result(acked);
+            }
+            // The account remembers a session that can no longer be resumed, until its `until`.
+            Change::Expired(ended) => {
+                self.expired.push(ended);
+                self.expired
+                    .drain(..self.expired.len().saturating_sub(ENDED_MAX));
+            }
+            Change::ExpiredPruned(now) => self.expired.retain(|ended| ended.until > now),
+            _ => {}
+        }
+    }
+
+    fn update_resource(&mut self, sid: SessionId, change: impl FnOnce(&mut Resource)) {
+        if let Some(resource) = self
+            .resources
+            .iter_mut()
+            .find(|resource| resource.sid == sid)
+        {
+            change(resource);
+        }
+    }
+
+    /// Runs `change` on the queue of a managed client. Returns the default value if the session is
+    /// gone or has no stream management.
+    fn update_sm_queue<T: Default>(
+        &mut self,
+        sid: SessionId,
+        change: impl FnOnce(&mut SmQueue) -> T,
+    ) -> T {
+        let resource = self
+            .resources
+            .iter_mut()
+            .find(|resource| resource.sid == sid);
+        resource
+            .and_then(|resource| resource.managed.as_deref_mut())
+            .map(change)
+            .unwrap_or_default()
+    }
+
+    /// Records which offline messages and shared messages an acknowledgement has confirmed.
+    fn apply_ack_result(&mut self, acked: AckResult) {
+        self.offline.confirm(acked.offline_id);
+        self.mark_read(acked.copy_groups);
+    }
+
+    /// Records in all queues that one client has received these shared messages. The other copies
+    /// are then not delivered again when their sessions end.
+    fn mark_read(&mut self, mut shares: Vec<u64>) {
+        if shares.is_empty() {
+            return;
+        }
+
+        shares.sort_unstable();
+        for managed in self
+            .resources
+            .iter_mut()
+            .filter_map(|resource| resource.managed.as_mut())
+        {
+            managed.mark_delivered_elsewhere(&shares);
+        }
+    }
+
+    /// Resets the account but keeps the last session number, so that a late input for an old
+    /// session matches no new one.
+    ///
+    /// The ids of offline and archived messages, and `last_shared_number`, stay too. They continue
+    /// to rise if the account is created again while this state is in memory.
+    fn reset(&mut self) {
+        self.exists = false;
+        self.anonymous = false;
+        self.resources.clear();
+        self.expired.clear();
+        self.roster = Roster::default();
+        self.requests.clear();
+        // `surviving` keeps only the position of the last event for external programs, and the last
+        // record of each journal. The journals outlast the account, and later events continue them.
+        self.features = crate::entities::events::surviving(&self.features);
+        self.offline = Offline {
+            count: 0,
+            ..self.offline.clone()
+        };
+    }
+}

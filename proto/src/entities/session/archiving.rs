@@ -1,0 +1,50 @@
+//! An account as the owner of an archive.
+
+use jid::{BareJid, Jid};
+
+use crate::entities::archive::{Archiving, LongSearch, reading_points};
+use crate::entities::machine::{Env, Step};
+use crate::entities::session::Session;
+use crate::model::archive::ARCHIVE;
+use crate::stanza::Stanza;
+use crate::store::Log;
+
+/// Whether a check of the limits of an account's archive is in progress.
+#[derive(Clone, Debug, Default)]
+struct RetentionCheck(bool);
+
+impl Archiving for Session {
+    fn log() -> Log<Vec<u8>> {
+        ARCHIVE.raw()
+    }
+
+    fn archive_owner(&self) -> &BareJid {
+        &self.address
+    }
+
+    fn newest_id(&self) -> u64 {
+        self.last_archive_id
+    }
+
+    fn send_result(&mut self, result: Stanza, step: &mut Step<'_, Self>) {
+        let requester = self
+            .resources
+            .iter()
+            .find(|client| result.to.as_ref() == Some(&client.jid));
+        if let Some(sid) = requester.map(|client| client.sid) {
+            self.deliver(sid, result, step);
+        }
+    }
+
+    fn retention_check_running(&mut self) -> &mut bool {
+        &mut self.transient().value::<RetentionCheck>().0
+    }
+
+    fn charge_reading(&mut self, _: Option<&Jid>, bytes: usize, env: &Env<'_>) {
+        self.charge_work(reading_points(bytes), env);
+    }
+
+    fn long_search(&mut self, _: Option<&Jid>, _: &Env<'_>) -> Option<&mut LongSearch> {
+        Some(self.long_search())
+    }
+}

@@ -1,0 +1,183 @@
+//! Messages for absent users (XEP-0160), each with the time of its arrival (XEP-0203).
+
+use jid::BareJid;
+use minidom::Element;
+use serde::{Deserialize, Serialize};
+
+use super::delivery::recipient_unavailable;
+use super::{Change, Session};
+use crate::base::datetime;
+use crate::base::write_queue::QueueState;
+use crate::entities::hooks::Event;
+use crate::entities::machine::{Machine, Step, Timestamp};
+use crate::model::archive;
+use crate::model::classify::classify;
+use crate::ns;
+use crate::stanza::{Condition, Facts, Stanza};
+use crate::xml::{Build, el};
+
+/// The application condition, in [`ns::MUSTER_ERRORS`], of the error for a message that does not
+/// fit into the offline store.
+pub const QUEUE_FULL: &str = "offline-queue-full";
+
+crate::store::table! {
+    /// The messages that wait for an account.
+    pub OFFLINE: Log<Stanza> = "offline", crate::base::codecs::STANZA,
+    owner: Account, removal: Retire, moved: Yes, readers: None, damaged: Skip;
+    /// The accounts with messages in [`OFFLINE`].
+    pub WAITING: Map<BareJid, ()> = "waiting", Codec::EMPTY,
+    owner: Domain, removal: Erase, moved: Yes, readers: None, damaged: Skip,
+    flags: [Paged, Unordered]
+}
+
+/// The state of the stored messages of an account.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Offline {
+    /// The number of messages that were not delivered yet.
+    pub count: u64,
+    /// The highest id so far.
+    pub id_last: u64,
+    /// Messages up to this id were sent to clients.
+    pub last_sent: u64,
+    /// Messages up to this id are at a client: it has acknowledged them, or they were written
+    /// to its connection.
+    pub confirmed: u64,
+    /// The number of messages that were sent and not all confirmed.
+    pub unconfirmed_count: u64,
+}
+
+impl Offline {
+    /// Marks this number of messages, up to this id, as sent.
+    pub(super) fn mark_sent(&mut self, count: u64, id: u64) {
+        self.count = self.count.saturating_sub(count);
+        // The same id again: there were fewer messages than counted.
+        if id > self.last_sent {
+            self.last_sent = id;
+            self.unconfirmed_count += count;
+        }
+    }
+
+    /// A client has the messages up to this id.
+    pub(super) fn confirm(&mut self, id: u64) {
+        self.confirmed = self.confirmed.max(id.min(self.last_sent));
+        if self.confirmed == self.last_sent {
+            self.unconfirmed_count = 0;
+        }
+    }
+
+    /// No client has the messages after this id: they wait again.
+    pub(super) fn requeue(&mut self, id: u64) {
+        self.last_sent = id;
+        self.count += std::mem::take(&mut self.unconfirmed_count);
+    }
+
+    /// Whether the store has no message for the account.
+    pub fn is_empty(&self) -> bool {
+        self.count == 0 && !self.is_unconfirmed()
+    }
+
+    /// Whether messages were sent that no client has confirmed.
+    pub(super) fn is_unconfirmed(&self) -> bool {
+        self.confirmed < self.last_sent
+    }
+}
+
+impl Session {
+    /// Stores a message for an absent user. Returns `false` if the message was refused.
+    pub(super) fn store_offline(&mut self, mut stanza: Stanza, step: &mut Step<'_, Self>) -> bool {
+        let class = classify(&stanza);
+        // A bounce is the error for a message that the user has sent. It is stored without
+        // the repeated content.
+        if class.is_bounce() {
+            // An overfull queue of writes takes only a bounce of a small, fixed size.
+            if step.queue == QueueState::Overfull {
+                super::bounces::remove_text(&mut stanza);
+            } else {
+                stanza = super::bounces::without_content(&stanza);
+            }
+        } else if !class.is_for_offline_store() {
+            // A lost chat state needs no error. The sender of any other message is told
+            // (RFC 6121 §8.5.2.2.1).
+            if !class.may_be_discarded() {
+                self.refuse_message(&stanza, recipient_unavailable(), step);
+            }
+            return class.may_be_discarded();
+        }
+
+        let domain = self.address.domain();
+        // A message that returns from a disconnected client has a time stamp already.
+        // So has a late message from another site.
+        let has_stamp = has_own_delay(&stanza, domain.as_str());
+        // `arrival` is set for a stanza from another site. Features are told only about a new
+        // message, so not again about one that returns from a client.
+        let is_new = !has_stamp || step.arrival.is_some();
+        // The store of a guest takes no message. Above `limits.offline_messages_max`, a reserve
+        // remains, mostly for contacts (`strangers.rs`).
+        if !self.fits_offline_store(&stanza, step) {
+            return self.overflow(&stanza, is_new, step);
+        }
+
+        if !has_stamp {
+            stanza.push(&delay(domain.as_str(), step.date, Some("Offline Storage")));
+        }
+
+        // The id is the date in microseconds, and always rises.
+        let id = (step.date.0 * 1_000).max(self.offline.id_last + 1);
+        let mut writes = vec![OFFLINE.append(&self.address, id, &stanza)];
+        if self.offline.is_empty() {
+            writes.push(WAITING.set(domain.as_str(), &self.address, &()));
+        }
+        // Strangers have a limited share of a filling store (`strangers.rs`), so their
+        // messages are counted.
+        writes.extend(self.count_sender(&stanza, step));
+
+        self.commit(Change::OfflineStored(id), step);
+        if is_new {
+            self.notify_features(None, &Event::StoredOffline(&stanza, id), step);
+        }
+
+        // The message stays in memory until it is written, so that it can be delivered during an
+        // outage of the store.
+        self.transient.delivery.unwritten.push_back((id, stanza));
+        step.persist_then(writes, move |session, step| {
+            session.offline_written(id, step)
+        });
+
+        true
+    }
+
+    /// The offline store is full. An archived message is accepted, because the user finds it in the
+    /// archive. Returns `false` if the message was refused.
+    fn overflow(&mut self, message: &Stanza, is_new: bool, step: &mut Step<'_, Self>) -> bool {
+        // The archive has added its id to the message if it has stored it.
+        let Some(id) = archive::id_in(message, &self.address) else {
+            let text = "This message was not delivered: the recipient is offline, and has too many offline messages.";
+            let error = Condition::ServiceUnavailable
+                .text(text)
+                .detail(QUEUE_FULL, ns::MUSTER_ERRORS);
+            self.refuse_message(message, error, step);
+            return false;
+        };
+
+        if is_new {
+            self.notify_features(None, &Event::StoredOffline(message, id), step);
+        }
+
+        true
+    }
+}
+
+/// The time stamp of a delayed message: the name of the server, the time and the
+/// reason (XEP-0203 §2).
+pub(super) fn delay(domain: &str, at: Timestamp, reason: Option<&str>) -> Element {
+    let delay = el("delay", ns::DELAY)
+        .with("from", domain)
+        .with("stamp", datetime::stamp(at));
+    delay.text_of(reason.unwrap_or_default())
+}
+
+fn has_own_delay(stanza: &Stanza, domain: &str) -> bool {
+    let is_ours =
+        |child: &Element| child.is("delay", ns::DELAY) && child.attr("from") == Some(domain);
+    stanza.facts.contains(Facts::DELAY) && stanza.children().iter().any(is_ours)
+}

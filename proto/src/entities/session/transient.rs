@@ -1,0 +1,183 @@
+//! The state of a session that is not replicated, and the end of each step: it counts pending
+//! queries and delivers answers to the account's clients.
+
+use super::Session;
+use super::budget::Budget;
+use super::daily_quota::UnstoredUsage;
+use super::offline_delivery::OfflineDelivery;
+use super::pacing::Windows;
+use super::shared_groups::GroupProgress;
+use super::unacked::SharedDelivery;
+use crate::entities::hooks::{Requests, Transient};
+use crate::entities::machine::{ClusterTime, Effect, SessionId, Step, Then, Timestamp};
+use crate::model::archive;
+use crate::stanza::Stanza;
+
+/// Operations in progress. They are not part of the account's state, so replicas do not have them.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct TransientState {
+    /// The number of open queries to the store.
+    pub(super) pending_queries: usize,
+    /// The number of writes of a former owner that are being repeated. They can
+    /// contain stored messages.
+    pub(super) repeated_writes: usize,
+    /// Until this time connections may repeat the stanzas that a former owner has not confirmed.
+    pub(super) repetitions_until: ClusterTime,
+    /// The remaining budget of the account for messages.
+    pub(super) budget: Budget,
+    /// The usage of the daily quota that is not stored yet.
+    pub(super) unstored: UnstoredUsage,
+    /// The delivery of stored messages.
+    pub(super) delivery: OfflineDelivery,
+    /// The time at which unacknowledged messages get their stored copies.
+    pub(super) copies_due: Option<ClusterTime>,
+    /// The open probes, joins and queries of clients.
+    pub(super) windows: Windows,
+    /// The progress in following the shared groups.
+    pub(super) groups: GroupProgress,
+    /// The message that is being delivered to several clients.
+    pub(super) share: Option<SharedDelivery>,
+    /// Sessions whose queue exceeds its limit. They end with this step.
+    pub(super) overflowing: Vec<SessionId>,
+    /// Whether the machine comes from the store and has not finished its first input. The load
+    /// began after that input was sent.
+    pub(super) is_just_loaded: bool,
+    /// The state of features that is not replicated.
+    features: Transient,
+    /// Unanswered requests of the server.
+    pub(super) requests: Requests<Session>,
+    /// The last number of an upload, in microseconds since 1970.
+    upload_last: u64,
+}
+
+impl Session {
+    /// A number for an upload that is higher than those before.
+    pub fn next_upload(&mut self, now: Timestamp) -> u64 {
+        self.transient.upload_last = archive::next_id(self.transient.upload_last, now);
+        self.transient.upload_last
+    }
+}
+
+impl TransientState {
+    /// Whether messages may be in the process of being stored.
+    pub(super) fn is_storing(&self) -> bool {
+        !self.delivery.unwritten.is_empty() || self.repeated_writes > 0
+    }
+}
+
+impl PartialEq for TransientState {
+    /// All values are equal, so that operations in progress make no difference
+    /// between two sessions.
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
+}
+
+impl Session {
+    /// The state of features that is not replicated.
+    pub fn transient(&mut self) -> &mut Transient {
+        &mut self.transient.features
+    }
+
+    /// As [`Self::transient`], for reading.
+    pub fn transient_ref(&self) -> &Transient {
+        &self.transient.features
+    }
+
+    /// Takes out the state that a snapshot lacks, and returns a closure that puts it into a session
+    /// which was restored from a snapshot. Returns `None` while probes wait for a shared group, or
+    /// while the roster has yet to follow changed groups.
+    ///
+    /// The entity calls this when it becomes passive, that is, when it keeps only a
+    /// compressed snapshot.
+    pub fn take_transient(&mut self) -> Option<impl FnOnce(&mut Self) + use<>> {
+        if self.transient.groups.next_timer().is_some() {
+            return None;
+        }
+
+        // The next step reads the shared contacts again.
+        let transient = TransientState {
+            groups: GroupProgress::default(),
+            ..std::mem::take(&mut self.transient)
+        };
+
+        Some(move |session: &mut Self| session.transient = transient)
+    }
+
+    /// Ends a step whose effects start at index `first`: charges broadcasts, delivers local answers
+    /// and counts pending queries.
+    ///
+    /// A *query* here is any effect with a continuation. The entity does not end
+    /// while one is pending.
+    pub(super) fn finish_step(&mut self, first: usize, step: &mut Step<'_, Self>) {
+        // Offline messages that are still in memory are delivered, and sessions whose queue of
+        // unacknowledged stanzas has overflowed in this step end.
+        self.deliver_unwritten(step);
+        self.end_overflowing(step);
+        self.charge_fanout(&step.out.effects[first..], step);
+
+        let is_plain = |effect: &Effect<Self>| match effect {
+            Effect::Route(stanza) => self.sid_of_answered(stanza).is_none(),
+            Effect::Fanout { .. } | Effect::Socket(..) | Effect::Order(..) | Effect::Connect(_) => {
+                true
+            }
+            Effect::Persist(_, then) => then.is_none(),
+            Effect::Query(..) | Effect::Store(..) | Effect::Ask(..) => false,
+        };
+        // Most steps have no effect that the loop below would change.
+        if step.out.effects[first..].iter().all(is_plain) {
+            return;
+        }
+
+        for effect in step.out.effects.split_off(first) {
+            let effect = match effect {
+                Effect::Route(stanza) => match self.sid_of_answered(&stanza) {
+                    Some(sid) => {
+                        self.deliver(sid, stanza, step);
+                        continue;
+                    }
+                    None => Effect::Route(stanza),
+                },
+                Effect::Query(query, then) => Effect::Query(query, self.counted(then)),
+                Effect::Store(writes, then) => Effect::Store(writes, self.counted(then)),
+                Effect::Persist(writes, then) => {
+                    Effect::Persist(writes, then.map(|then| self.counted(then)))
+                }
+                Effect::Ask(ask, then) => Effect::Ask(ask, self.counted(then)),
+                effect @ (Effect::Fanout { .. }
+                | Effect::Socket(..)
+                | Effect::Order(..)
+                | Effect::Connect(_)) => effect,
+            };
+            step.out.effects.push(effect);
+        }
+
+        // The answers that the loop has delivered can have overflowed a queue too.
+        self.end_overflowing(step);
+    }
+
+    /// An answer to a client of this account is delivered directly. So it stays in order
+    /// with roster pushes.
+    fn sid_of_answered(&self, stanza: &Stanza) -> Option<SessionId> {
+        let to = stanza.to.as_ref().filter(|_| stanza.is_answer())?;
+        self.resources
+            .iter()
+            .find(|resource| resource.jid == *to)
+            .map(|resource| resource.sid)
+    }
+
+    /// Counts a query until it is answered, and ends the step that the answer causes.
+    fn counted<A: 'static>(&mut self, then: Then<Self, A>) -> Then<Self, A> {
+        self.transient.pending_queries += 1;
+        Box::new(move |session, answer, step| {
+            session.transient.pending_queries = session.transient.pending_queries.saturating_sub(1);
+
+            let first = step.out.effects.len();
+            then(session, answer, step);
+            session.finish_step(first, step);
+            if session.transient.pending_queries == 0 {
+                session.transient.delivery.removed.clear();
+            }
+        })
+    }
+}

@@ -1,0 +1,3 @@
+//! Work on all [archives](crate::archive) of a domain.
+
+pub mod sweep;
