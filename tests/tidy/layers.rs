@@ -80,7 +80,7 @@ fn first_name(text: &str) -> &str {
 }
 
 /// The position of the layer that contains a path, whose names are separated by `/` or `::`.
-fn layer_of(layers: &[&str], path: &str) -> Option<usize> {
+pub fn layer_of(layers: &[&str], path: &str) -> Option<usize> {
     let names = || {
         path.split(['/', ':'])
             .filter(|name| !name.is_empty())
@@ -91,10 +91,9 @@ fn layer_of(layers: &[&str], path: &str) -> Option<usize> {
         .position(|layer| layer.split('/').eq(names().take(layer.split('/').count())))
 }
 
-/// The imports of a file that name no permitted layer. `path` is relative to the
-/// `src` of its crate.
-fn upward_imports(layers: &[&str], path: &str, text: &str) -> Vec<String> {
-    let permitted = &layers[..layer_of(layers, path).map_or(0, |own| own + 1)];
+/// The paths that a file names from the root of its crate, each with the rest of its line. `path`
+/// is relative to the `src` of that crate.
+pub fn imports(path: &str, text: &str) -> Vec<String> {
     // So many `super` lead from this file to the root of the crate.
     let to_root = "super::".repeat(path.trim_end_matches("/mod.rs").split('/').count());
     let code = text
@@ -108,6 +107,15 @@ fn upward_imports(layers: &[&str], path: &str, text: &str) -> Vec<String> {
         .skip(1)
         .chain(before_tests.split(&to_root).skip(1));
     targets
+        .map(|rest| rest.lines().next().unwrap_or_default().to_owned())
+        .collect()
+}
+
+/// The imports of a file that name no permitted layer.
+fn upward_imports(layers: &[&str], path: &str, text: &str) -> Vec<String> {
+    let permitted = &layers[..layer_of(layers, path).map_or(0, |own| own + 1)];
+    imports(path, text)
+        .iter()
         .filter(|rest| layer_of(permitted, rest).is_none())
         .map(|rest| first_name(rest).to_owned())
         .collect()

@@ -1,8 +1,8 @@
 //! The rules of the project that a program can check. A rule is checked either here or by a lint.
 //!
 //! These tests read the files of the repository, and start no server. Begin with `ARROWS`, which
-//! says what each crate may import. `layers` checks the imports between modules, and `interfaces`
-//! compares the stable interfaces with their snapshots.
+//! says what each crate may import. `layers` and `proto_layers` check the imports between modules,
+//! and `interfaces` compares the stable interfaces with their snapshots.
 
 #![allow(clippy::unwrap_used)] // all of it is a test
 
@@ -13,6 +13,7 @@ mod documents;
 mod interfaces;
 mod layers;
 mod mechanisms;
+mod proto_layers;
 mod queues;
 mod subjects;
 mod test_kit;
