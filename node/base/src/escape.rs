@@ -1,5 +1,5 @@
-//! Makes foreign text harmless in a log, on a terminal or in HTML. Except in HTML, all escapes are
-//! those of JSON, so escaped JSON keeps its meaning.
+//! Makes foreign text harmless in a log or on a terminal. All escapes are those of JSON, so escaped
+//! JSON keeps its meaning.
 
 /// Whether a character can end a line, control a terminal, or reorder the text around it.
 pub(super) fn is_control(c: char) -> bool {
@@ -35,17 +35,4 @@ fn escape(text: &str, is_escaped: fn(char) -> bool) -> String {
         }
     }
     escaped
-}
-
-/// Escapes text for use in a page.
-pub fn html(text: &str) -> String {
-    let escape = |c: char| match c {
-        '&' => "&amp;".to_owned(),
-        '<' => "&lt;".to_owned(),
-        '>' => "&gt;".to_owned(),
-        '"' => "&quot;".to_owned(),
-        '\'' => "&#39;".to_owned(),
-        _ => c.to_string(),
-    };
-    text.chars().map(escape).collect()
 }

@@ -1,7 +1,7 @@
 //! Encrypts private keys and other secrets before they are written to the store.
 //!
-//! Each kind of sealed record needs a line in `reseal` of `admin/rotation.rs`. Otherwise a rotation
-//! makes it unreadable.
+//! Each kind of sealed record needs a line in `reseal` of `node/fleet/src/rotation/mod.rs`.
+//! Otherwise a rotation makes it unreadable.
 
 use futures_util::future::try_join_all;
 use muster_actors::System;

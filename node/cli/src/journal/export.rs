@@ -4,12 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use clap::Args;
-use muster_base::escape;
 use muster_config::{addresses, dates};
 use serde_json::{Value, json};
 
-use super::texts::{self, Text};
-use super::{Input, Journal, records, require_intact, stamp};
+use super::{Input, Journal, page, records, require_intact, stamp, texts};
 use crate::{Failure, output};
 
 /// What an export cannot contain, although all its records are verified. Its reader may
@@ -125,7 +123,7 @@ impl Export {
             say!(
                 "{}",
                 if self.html {
-                    page(&all)
+                    page::render(&all).into_string()
                 } else {
                     format!("{all:#}")
                 }
@@ -133,76 +131,4 @@ impl Export {
         });
         require_intact(name, &report)
     }
-}
-
-/// One text of a message as HTML. Each text except a plain body has a label.
-fn paragraph(
-    Text {
-        element,
-        language,
-        text,
-    }: &Text,
-) -> String {
-    let label = match language {
-        None if element == "body" => String::new(),
-        None => format!("<small>{}</small>", escape::html(element)),
-        Some(language) => format!(
-            "<small>{} ({})</small>",
-            escape::html(element),
-            escape::html(language)
-        ),
-    };
-    format!("<div>{label}{}</div>", escape::html(text))
-}
-
-/// The export as a page without scripts, links or further files.
-fn page(export: &Value) -> String {
-    let html = |value: &Value, names: &[&str]| {
-        escape::html(
-            &Vec::from_iter(names.iter().filter_map(|name| value[name].as_str())).join("\n"),
-        )
-    };
-    let row = |it: &Value| {
-        let [event, from, to, xml] = [
-            &["event", "affiliation", "rule"][..],
-            &["sender", "user", "from"],
-            &["to", "room", "nick"],
-            &["xml"],
-        ]
-        .map(|names| html(it, names));
-        let body = String::from_iter(texts::of_record(it).iter().map(paragraph));
-        let xml = if xml.is_empty() {
-            xml
-        } else {
-            format!("<details><summary>XML</summary>{xml}</details>")
-        };
-        let at = stamp(it["at"].as_u64().unwrap_or(0));
-        let number = it["number"].as_u64().unwrap_or(0);
-        format!(
-            "<tr><td>{}<td>{event}<td>{from}<td>{to}<td>{body}{xml}<td>{} #{number}</tr>",
-            at.replace('T', " "),
-            html(it, &["address"])
-        )
-    };
-    let problem = |it| {
-        format!(
-            "<p><strong>Not verified: {}</strong>",
-            escape::html(&output::text(it))
-        )
-    };
-    let problems = String::from_iter(output::elements(&export["problems"]).iter().map(problem));
-    let omissions = String::from_iter(OMISSIONS.map(|it| format!("<li>{it}")));
-    let rows = Vec::from_iter(output::elements(&export["records"]).iter().map(row)).join("\n");
-    let [journal, user, start, end] =
-        ["journal", "user", "start", "end"].map(|name| html(export, &[name]));
-    format!(
-        "<!doctype html><html lang=en><meta charset=utf-8><title>{user}</title>\n\
-         <meta http-equiv=Content-Security-Policy content=\"default-src 'none'; style-src 'unsafe-inline'\">\n\
-         <style>body{{font:14px sans-serif}} table{{width:100%;table-layout:fixed;border-collapse:collapse}} th:nth-child(5){{width:30%}}\n\
-         small{{display:block;color:#555}} td div+div{{margin-top:6px}}\n\
-         td,th{{border-top:1px solid #ccc;padding:6px;text-align:left;vertical-align:top;white-space:pre-wrap;overflow-wrap:anywhere}}</style>\n\
-         <h1>{user}</h1><p>The records of the journal {journal} from {start} to {end}.{problems}\n\
-         <h2>What this export cannot contain</h2><ul>{omissions}</ul><h2>Records</h2>\n\
-         <table><tr><th>Time<th>Event<th>From<th>To<th>Text<th>Record</tr>\n{rows}</table>"
-    )
 }

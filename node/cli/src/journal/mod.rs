@@ -2,6 +2,7 @@
 //! records that its receiver has kept.
 
 mod export;
+mod page;
 mod records;
 mod texts;
 
