@@ -154,7 +154,12 @@ pub(super) async fn page(
         h1 { "Chat" }
         p {
             "This build has no chat. " code { "make up" } " and " code { "make build" }
-            " put it into the program; " code { "cargo build" } " alone does not."
+            " put it into the program. After " code { "cargo install" } ", "
+            a href="/manual/install#with-cargo" { "this command" } " adds it: "
+            code {
+                "MUSTER_OMEMO=~/.cargo/share/muster/omemo cargo install --locked "
+                "--git \"$REPOSITORY\" --features chat muster"
+            }
         }
         p {
             "Programs in a browser can connect all the same: the "
