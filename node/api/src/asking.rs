@@ -3,10 +3,8 @@
 use jid::BareJid;
 use muster_actors::System;
 use muster_actors::requests::Request;
-use muster_proto::ns;
+use muster_features::admin::adhoc::inspection::Inspection;
 use muster_proto::stanza::{IqType, Stanza};
-use muster_proto::xml::el;
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -23,18 +21,14 @@ pub struct Address {
 }
 
 /// Asks an account or a room for its details.
-pub async fn inspect<T: DeserializeOwned>(
+pub async fn inspect<I: Inspection>(
     system: &System,
     jid: &BareJid,
-    name: &'static str,
-) -> Result<T, ApiError> {
-    let request = Stanza::iq(IqType::Get, "", Some(&el(name, ns::INSPECTION))).with_to(jid.clone());
-    let answer = check_stanza(system.request(request).await?)?;
-    let text = answer
-        .child(name, ns::INSPECTION)
-        .map(|payload| payload.text())
-        .unwrap_or_default();
-    serde_json::from_str(&text).map_err(|error| ApiError::bad_request(error.to_string()))
+) -> Result<I::Response, ApiError> {
+    let answer = check_stanza(system.request(I::request(jid)).await?)?;
+    I::response(&answer)
+        .map_err(|error| ApiError::bad_request(error.to_string()))?
+        .ok_or_else(|| ApiError::bad_request("the answer has no details"))
 }
 
 /// Sends a request to a room or an account in the name of the server, and returns the result.

@@ -19,7 +19,7 @@ use muster_api::placement::{find_site, named_site};
 use muster_api::site_calls::{Call, own_name};
 use muster_api::state::Shared;
 use muster_api::{ApiResult, Created, Done, IMPORT_BYTES_MAX, WithStatus};
-use muster_cluster::Incarnation;
+use muster_features::admin::adhoc::inspection::{ClientDetails, InspectAccount};
 use muster_proto::accounts::AccountQuery::List;
 use muster_proto::accounts::{Loss, Selection};
 use muster_proto::archive::ARCHIVE;
@@ -30,7 +30,7 @@ use muster_proto::sasl::{Credentials, ExternalState, Source};
 use muster_proto::session::offline::{OFFLINE, WAITING};
 use muster_proto::store::FieldRange;
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde_json::json;
 use utoipa::{IntoParams, ToSchema};
 
 use crate::link::{LinkEntry, LinkRequest, Linker, SourceName};
@@ -165,14 +165,16 @@ pub struct ImportResult {
 #[derive(Serialize, Deserialize, ToSchema)]
 #[allow(missing_docs)] // comments would enter the OpenAPI document
 pub struct Account {
-    jid: String,
+    #[schema(value_type = String)]
+    jid: BareJid,
     /// The home site. Omitted if the cluster is no site.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     site: Option<String>,
     pub enabled: bool,
     /// The system that manages the account: `ldap`, `oidc`, `jwt` or `http`. Null
     /// for a local account.
-    pub source: Option<String>,
+    #[schema(value_type = Option<String>)]
+    pub source: Option<Source>,
     /// Whether the user can log in, or why not.
     state: AccountState,
     /// Why an administrator has disabled the account. Omitted if there is no reason.
@@ -478,66 +480,62 @@ pub(super) async fn show(
 ) -> ApiResult<Account> {
     let (system, users) = users(&shared)?;
     let jid = users.existing(&jid).await?;
-    let mut account: Value = inspect(&system, &jid, "account").await?;
-    name_nodes(&system, &mut account["clients"]);
-    account["jid"] = jid.as_str().into();
-    account["site"] = own_name(&system.options()).into();
+    let session = inspect::<InspectAccount>(&system, &jid).await?;
+    let clients = clients(&system, session.clients);
+    let site = own_name(&system.options());
+
     let found = system.providers().uncached(&jid).await?.unwrap_or_default();
-    account["enabled"] = (!found.disabled).into();
-    account["state"] = json!(AccountState::of(&found, jid.as_str(), &system));
-    account["reason"] = json!(found.reason);
-    account["source"] = json!(found.external.map(|external| external.source));
-    account["last_login"] = logins::last(&system, &[jid.to_string()])
+    let state = AccountState::of(&found, jid.as_str(), &system);
+    let last_login = logins::last(&system, &[jid.to_string()])
         .await
         .pop()
-        .flatten()
-        .into();
-    if details.archive.unwrap_or(true) {
-        account["archived"] = ARCHIVE.count(&jid).read(&*system.storage()).await?.into();
-    }
-    let device = |(
-        _,
-        ClientTokens {
-            software,
-            device,
-            since,
-            ..
-        },
-    )| {
-        json!(Device {
-            software,
-            device,
-            since: since.0 / 1_000
-        })
+        .flatten();
+    let archived = if details.archive.unwrap_or(true) {
+        Some(ARCHIVE.count(&jid).read(&*system.storage()).await?)
+    } else {
+        None
     };
-    account["devices"] = TOKENS
-        .all(&jid)
-        .read(&*system.storage())
-        .await?
-        .into_iter()
-        .map(device)
-        .collect();
-    Ok(Json(serde_json::from_value(account).map_err(|error| {
-        ApiError::bad_request(error.to_string())
-    })?))
+    let tokens = TOKENS.all(&jid).read(&*system.storage()).await?;
+    let device = |(_, tokens): (_, ClientTokens)| Device {
+        software: tokens.software,
+        device: tokens.device,
+        since: tokens.since.0 / 1_000,
+    };
+
+    Ok(Json(Account {
+        jid,
+        site,
+        enabled: !found.disabled,
+        source: found.external.map(|external| external.source),
+        state,
+        reason: found.reason.map(|reason| reason.to_string()),
+        last_login,
+        contacts: session.contacts,
+        waiting: session.waiting,
+        archived,
+        last_active: session.last_active,
+        clients,
+        devices: tokens.into_iter().map(device).collect(),
+    }))
 }
 
-/// Replaces the incarnations of nodes by their names.
-fn name_nodes(system: &System, clients: &mut Value) {
+/// The clients of an account, with the names of their nodes.
+fn clients(system: &System, details: Vec<ClientDetails>) -> Vec<Client> {
     let members = system.members();
-    for client in clients.as_array_mut().into_iter().flatten() {
-        let held = |incarnation: Incarnation| {
-            members
-                .iter()
-                .find(|seen| seen.member.incarnation == incarnation)
-        };
-        let node = client["node"]
-            .as_u64()
-            .map(Incarnation)
-            .and_then(held)
-            .map(|seen| seen.member.node.to_string());
-        client["node"] = node.into();
-    }
+    let client = |client: ClientDetails| Client {
+        resource: client.resource,
+        node: members
+            .iter()
+            .find(|seen| seen.member.incarnation == client.node)
+            .map(|seen| seen.member.node.to_string()),
+        software: client.software,
+        available: client.available,
+        show: client.show,
+        priority: client.priority,
+        unacknowledged: client.unacknowledged,
+        resumable_until: client.resumable_until,
+    };
+    details.into_iter().map(client).collect()
 }
 
 pub(super) async fn change(
@@ -639,9 +637,9 @@ pub(super) async fn remove(
 }
 
 async fn has_sessions(system: &System, jid: &BareJid) -> bool {
-    inspect::<Value>(system, jid, "account")
+    inspect::<InspectAccount>(system, jid)
         .await
-        .is_ok_and(|account| account["clients"][0].is_object())
+        .is_ok_and(|account| !account.clients.is_empty())
 }
 
 pub(super) async fn end_sessions(shared: Data<Shared>, jid: Path<String>) -> ApiResult {

@@ -9,6 +9,7 @@ use muster_api::error::{ApiError, check_stanza};
 use muster_api::state::Shared;
 use muster_api::{ApiResult, Done};
 use muster_features::account::managed_profile::{self, CHARS_MAX, PhotoChange, media_type};
+use muster_features::admin::adhoc::inspection::{ClientDetails, InspectAccount};
 use muster_proto::ns;
 use muster_proto::stanza::{IqType, Stanza};
 use muster_proto::xml::el;
@@ -125,10 +126,21 @@ pub(super) async fn set(shared: Data<Shared>, jid: Path<String>, new: Json<Profi
 
 pub(super) async fn presence(shared: Data<Shared>, jid: Path<String>) -> ApiResult<Presence> {
     let (system, users) = users(&shared)?;
-    let mut presence: Presence = inspect(&system, &users.existing(&jid).await?, "account").await?;
-    presence.available = presence.clients.iter().any(|client| client.available);
-    presence
+    let mut details = inspect::<InspectAccount>(&system, &users.existing(&jid).await?).await?;
+    details
         .clients
         .sort_by_key(|client| Reverse((client.available, client.priority)));
-    Ok(Json(presence))
+
+    let client = |client: ClientDetails| ClientPresence {
+        resource: client.resource,
+        available: client.available,
+        show: client.show,
+        status: client.status,
+        priority: client.priority,
+    };
+    Ok(Json(Presence {
+        available: details.clients.iter().any(|client| client.available),
+        last_active: details.last_active,
+        clients: details.clients.into_iter().map(client).collect(),
+    }))
 }

@@ -8,6 +8,7 @@ use muster_base::escape;
 use muster_config::Config;
 use muster_identity::ldap;
 use muster_ldap::{Diagnosis, Directory, Settings, Step};
+use muster_proto::sasl::Source;
 use muster_proto::uri;
 use serde::Serialize;
 use serde_json::json;
@@ -181,7 +182,7 @@ fn account(node: Option<&Remote>, address: &BareJid) -> Step {
     let answer = node.map(|node| node.get(&format!("/accounts/{}", uri::encode(address.as_str()))));
     let result = match answer {
         Some(Ok(Response::Success(account))) => match parse::<Account>(&account) {
-            Ok(account) if account.source.as_deref() != Some("ldap") => Err(
+            Ok(account) if account.source != Some(Source::Ldap) => Err(
                 "a local account or one of another source has this name, so the directory is not asked; `muster user link --to ldap` moves the account",
             ),
             Ok(account) if !account.enabled => Err("it is disabled"),

@@ -8,6 +8,7 @@ use muster_actors::requests::RequestError;
 use muster_actors::storage::Storage;
 use muster_api::rpc::query_all;
 use muster_cluster::Slot;
+use muster_features::admin::adhoc::inspection::{InspectRoom, Inspection};
 use muster_proto::archive::{ARCHIVE, HISTORY, Preference, conversation};
 use muster_proto::machine::Machine;
 use muster_proto::pubsub::{PUBSUB, content_field};
@@ -21,7 +22,6 @@ use muster_proto::store::{Page, Select, StoreError};
 use muster_proto::xml::el;
 use muster_proto::{codecs, ns};
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 
 use super::WaitingQueue;
 use super::observation::{Conversation, Fact, Observation};
@@ -407,7 +407,7 @@ fn refused(address: &BareJid) -> RequestError {
 }
 
 async fn facts_of_room(system: &System, room: &BareJid) -> Result<Vec<PresentFact>, SideError> {
-    let answer = ask(system, room, "room", ns::INSPECTION).await?;
+    let answer = system.request(InspectRoom::request(room)).await?;
     if answer
         .child("error", ns::CLIENT)
         .is_some_and(|it| it.has_child("item-not-found", ns::STANZAS))
@@ -415,12 +415,10 @@ async fn facts_of_room(system: &System, room: &BareJid) -> Result<Vec<PresentFac
         return Ok(vec![PresentFact::Missing]);
     }
 
-    let details = answer
-        .child("room", ns::INSPECTION)
+    let details = InspectRoom::response(&answer)
+        .map_err(RequestError::from)?
         .ok_or_else(|| refused(room))?;
-    let details: Value = serde_json::from_str(&details.text()).map_err(RequestError::from)?;
-    let has_archive =
-        details["persistent"] == true && system.options().archive != Preference::Never;
+    let has_archive = details.persistent && system.options().archive != Preference::Never;
     Ok(Vec::from_iter(
         (!has_archive).then_some(PresentFact::ArchivesOnlyRecent),
     ))

@@ -14,6 +14,7 @@ use muster_api::error::ApiError;
 use muster_api::paging::Cursor;
 use muster_api::state::Shared;
 use muster_api::{ApiResult, Done, system};
+use muster_features::admin::adhoc::inspection::InspectRoom;
 use muster_proto::form::{Field, FieldKind, Form, FormKind};
 use muster_proto::ns;
 use muster_proto::stanza::IqType;
@@ -21,7 +22,7 @@ use muster_proto::xml::{Build, el};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-use super::rooms::{Room, room};
+use super::rooms::room;
 
 /// The field that makes a room persistent.
 const PERSISTENT: &str = "muc#roomconfig_persistentroom";
@@ -346,16 +347,14 @@ pub(super) async fn set_role(
 ) -> ApiResult {
     let room = room(&shared, &jid)?;
     let role = name(change.role);
-    let details: Room = inspect(&system(&shared)?, &room, "room").await?;
+    let details = inspect::<InspectRoom>(&system(&shared)?, &room).await?;
     let occupant = details
         .occupants
         .iter()
         .find(|occupant| occupant.nick == change.nick);
     let occupant = occupant
         .ok_or_else(|| ApiError::not_found("the room has no occupant with this nickname"))?;
-    if let Ok(user) = BareJid::stored(&occupant.jid) {
-        caller.record(user);
-    }
+    caller.record(occupant.jid.clone());
     caller.record_change(format!("role {role}"));
     let item = el("item", ns::MUC_ADMIN)
         .with("nick", change.nick.as_str())

@@ -14,6 +14,7 @@ use muster_api::placement::find_site;
 use muster_api::site_calls::own_name;
 use muster_api::state::Shared;
 use muster_api::{ApiResult, Created, Done, WithStatus, system};
+use muster_features::admin::adhoc::inspection::{InspectRoom, OccupantDetails, any_reach};
 use muster_proto::ns;
 use muster_proto::room::{Listing, ROOMS};
 use muster_proto::stanza::IqType;
@@ -57,7 +58,8 @@ pub(super) struct RoomPage {
 
 #[derive(Serialize, ToSchema)]
 struct ListedRoom {
-    jid: String,
+    #[schema(value_type = String)]
+    jid: BareJid,
     /// The home site. Omitted if the cluster is no site.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     site: Option<String>,
@@ -71,7 +73,8 @@ struct ListedRoom {
 
 #[derive(Serialize, Deserialize, ToSchema)]
 pub(super) struct Room {
-    jid: String,
+    #[schema(value_type = String)]
+    jid: BareJid,
     /// The home site. Omitted if the cluster is no site.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     site: Option<String>,
@@ -88,22 +91,20 @@ pub(super) struct Room {
     moderated: bool,
     password: bool,
     anonymous: bool,
-    owners: Vec<String>,
-    admins: Vec<String>,
+    #[schema(value_type = Vec<String>)]
+    owners: Vec<BareJid>,
+    #[schema(value_type = Vec<String>)]
+    admins: Vec<BareJid>,
     members: u64,
     banned: u64,
-    pub(super) occupants: Vec<Occupant>,
-}
-
-/// A node of version 0.1.0 names no reach, and admits anyone.
-fn any_reach() -> String {
-    "anyone".to_owned()
+    occupants: Vec<Occupant>,
 }
 
 #[derive(Serialize, Deserialize, ToSchema)]
-pub(super) struct Occupant {
-    pub(super) nick: String,
-    pub(super) jid: String,
+struct Occupant {
+    nick: String,
+    #[schema(value_type = String)]
+    jid: BareJid,
     role: String,
     affiliation: String,
     clients: u64,
@@ -185,8 +186,8 @@ async fn search(
         };
         let longest = cursor.longest_after(after);
         let (mut rooms, next) = read_rooms(system, &longest, services.to_vec()).await?;
-        rooms.retain(|room| text.matches(&room.jid, &room.name));
-        found.extend(rooms.into_iter().map(|room| (room.jid.clone(), room)));
+        rooms.retain(|room| text.matches(room.jid.as_str(), &room.name));
+        found.extend(rooms.into_iter().map(|room| (room.jid.to_string(), room)));
         end = next;
     }
 
@@ -228,7 +229,7 @@ async fn read_rooms(
             ..
         } = listings.remove(jid).unwrap_or_default();
         rooms.push(ListedRoom {
-            jid: jid.to_string(),
+            jid: jid.clone(),
             site: own_name(&system.options()),
             name,
             public: listed && !domain_only,
@@ -245,14 +246,37 @@ pub(super) async fn show(
     jid: Path<String>,
 ) -> ApiResult<Room> {
     let room = room(&shared, &jid)?;
-    let mut shown: Room = inspect(&system(&shared)?, &room, "room").await?;
-    let is_private = shown.members_only || shown.password;
-    shown
+    let details = inspect::<InspectRoom>(&system(&shared)?, &room).await?;
+
+    let is_private = details.members_only || details.password;
+    let subject = details
         .subject
-        .take_if(|_| is_private && !caller.reads_content(room.domain().as_str()));
+        .filter(|_| !is_private || caller.reads_content(room.domain().as_str()));
+    let occupant = |occupant: OccupantDetails| Occupant {
+        nick: occupant.nick,
+        jid: occupant.jid,
+        role: occupant.role,
+        affiliation: occupant.affiliation,
+        clients: occupant.clients,
+    };
     Ok(Json(Room {
+        jid: details.jid,
         site: own_name(&shared.options()),
-        ..shown
+        name: details.name,
+        description: details.description,
+        subject,
+        persistent: details.persistent,
+        public: details.public,
+        reach: details.reach,
+        members_only: details.members_only,
+        moderated: details.moderated,
+        password: details.password,
+        anonymous: details.anonymous,
+        owners: details.owners,
+        admins: details.admins,
+        members: details.members,
+        banned: details.banned,
+        occupants: details.occupants.into_iter().map(occupant).collect(),
     }))
 }
 

@@ -1,18 +1,165 @@
 //! Details of accounts and rooms for administrators who use the HTTP API or the dashboard.
+//!
+//! The request is an IQ from the server's own address, and its result has the details as JSON. Both
+//! cross the links between nodes of different versions. So a member keeps its name, and a new member
+//! needs a default.
 
+use jid::BareJid;
 use muster_proto::hooks::{AddressKind, Cx, Hooks, IqAnswer, RoomCx, RoomFilter, Verdict};
-use muster_proto::machine::Clocks;
+use muster_proto::machine::{Clocks, Incarnation};
 use muster_proto::ns;
 use muster_proto::room;
 use muster_proto::session::Resource;
 use muster_proto::stanza::{Condition, IqType, Stanza};
-use serde_json::{Value, json};
+use muster_proto::xml::el;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
 
 use crate::account::last_activity::LastLogout;
 
+/// A request for the details of an entity.
+pub trait Inspection {
+    /// The name of the payload, in the request and in its result.
+    const NAME: &'static str;
+    /// The details that the entity sends.
+    type Response: DeserializeOwned;
+
+    /// The IQ that asks this entity.
+    fn request(to: &BareJid) -> Stanza {
+        Stanza::iq(IqType::Get, "", Some(&el(Self::NAME, ns::INSPECTION))).with_to(to.clone())
+    }
+
+    /// Reads the details from the entity's answer. `None`: the answer has no payload.
+    ///
+    /// # Errors
+    /// The payload does not fit the type of the response.
+    fn response(answer: &Stanza) -> serde_json::Result<Option<Self::Response>> {
+        answer
+            .child(Self::NAME, ns::INSPECTION)
+            .map(|payload| serde_json::from_str(&payload.text()))
+            .transpose()
+    }
+}
+
+/// Asks an account for its [`AccountDetails`].
+pub struct InspectAccount;
+
+impl Inspection for InspectAccount {
+    const NAME: &'static str = "account";
+    type Response = AccountDetails;
+}
+
+/// Asks a room for its [`RoomDetails`].
+pub struct InspectRoom;
+
+impl Inspection for InspectRoom {
+    const NAME: &'static str = "room";
+    type Response = RoomDetails;
+}
+
+/// The state of an account's session.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct AccountDetails {
+    /// The number of roster items.
+    pub contacts: u64,
+    /// The number of messages in the offline queue.
+    pub waiting: u64,
+    /// The last logout, or the present time while a client is bound, in seconds since 1970.
+    pub last_active: Option<u64>,
+    /// The bound clients.
+    pub clients: Vec<ClientDetails>,
+}
+
+/// A bound client of an account.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct ClientDetails {
+    /// The resource of the client's address.
+    pub resource: String,
+    /// The node that holds the connection.
+    pub node: Incarnation,
+    /// The attribute `node` of the client's capabilities (XEP-0115).
+    pub software: Option<String>,
+    /// Whether the client has sent available presence.
+    pub available: bool,
+    /// The `<show/>` of its presence.
+    pub show: Option<String>,
+    /// The `<status/>` of its presence.
+    pub status: Option<String>,
+    /// The priority of its presence.
+    pub priority: i8,
+    /// The number of stanzas that the client has not acknowledged (XEP-0198).
+    pub unacknowledged: u64,
+    /// The end of the resume timeout, in seconds since 1970. `None` while the client is connected.
+    pub resumable_until: Option<u64>,
+}
+
+/// The state of a room, which [`room::Room::inspect`] writes.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct RoomDetails {
+    /// The address of the room.
+    pub jid: BareJid,
+    /// The name that clients show.
+    pub name: String,
+    /// The description in the configuration.
+    pub description: String,
+    /// The text of the subject.
+    pub subject: Option<String>,
+    /// Whether the room stays when it is empty.
+    pub persistent: bool,
+    /// Whether everybody can find the room.
+    pub public: bool,
+    /// The users who need no invitation if the room is not public: `domain`, `unlisted` or `anyone`.
+    #[serde(default = "any_reach")]
+    pub reach: String,
+    /// Whether only members can join.
+    pub members_only: bool,
+    /// Whether only occupants with voice can write.
+    pub moderated: bool,
+    /// Whether the room has a password.
+    pub password: bool,
+    /// Whether only moderators see the addresses of occupants.
+    pub anonymous: bool,
+    /// The users with the affiliation `owner`.
+    pub owners: Vec<BareJid>,
+    /// The users with the affiliation `admin`.
+    pub admins: Vec<BareJid>,
+    /// The number of members, including those through a shared group.
+    pub members: u64,
+    /// The number of outcasts.
+    pub banned: u64,
+    /// The users in the room.
+    pub occupants: Vec<OccupantDetails>,
+}
+
+/// The reach of a room on a node of version 0.1.0, which names no reach and admits anyone.
+pub fn any_reach() -> String {
+    "anyone".to_owned()
+}
+
+/// An occupant of a room.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct OccupantDetails {
+    /// The nickname.
+    pub nick: String,
+    /// The real address of the user.
+    pub jid: BareJid,
+    /// The name of the role in XEP-0045.
+    pub role: String,
+    /// The name of the affiliation in XEP-0045.
+    pub affiliation: String,
+    /// The number of clients that have joined with this nickname.
+    pub clients: u64,
+}
+
 pub(super) fn register(hooks: &mut Hooks) {
-    hooks.iq_get(AddressKind::Account, ns::INSPECTION, "account", account);
-    hooks.room_iq(IqType::Get, ns::INSPECTION, "room", room);
+    hooks.iq_get(
+        AddressKind::Account,
+        ns::INSPECTION,
+        InspectAccount::NAME,
+        account,
+    );
+    hooks.room_iq(IqType::Get, ns::INSPECTION, InspectRoom::NAME, room);
     hooks.room_filter(RoomFilter::Incoming, |cx, stanza| {
         cx.room.audit_role(stanza, cx.step);
         Verdict::Pass
@@ -41,31 +188,36 @@ fn account(cx: &mut Cx<'_, '_>, iq: &Stanza) -> IqAnswer {
     } else {
         Some(cx.step.date.0 / 1_000)
     };
-    let account = json!({
-        "contacts": session.roster.len(),
-        "waiting": session.offline.count,
-        "last_active": seen,
-        "clients": session.resources.iter().map(|it| client(it, cx.step.clocks())).collect::<Vec<_>>(),
-    });
-    IqAnswer::Result(Some(room::payload("account", &account)))
+    let details = AccountDetails {
+        contacts: session.roster.len() as u64,
+        waiting: session.offline.count,
+        last_active: seen,
+        clients: session
+            .resources
+            .iter()
+            .map(|it| client(it, cx.step.clocks()))
+            .collect(),
+    };
+    IqAnswer::Result(Some(room::payload(InspectAccount::NAME, &json!(details))))
 }
 
-/// A connected client. `node` is the incarnation of the node that holds its connection.
-fn client(resource: &Resource, clocks: Clocks) -> Value {
+fn client(resource: &Resource, clocks: Clocks) -> ClientDetails {
     let presence = resource.presence.as_ref();
     let caps = presence.and_then(|presence| presence.child("c", ns::CAPS));
     let managed = resource.managed.as_ref();
-    json!({
-        "resource": resource.jid.resource().as_str(),
-        "node": resource.socket.node,
-        "software": caps.and_then(|caps| caps.attr("node").map(ToOwned::to_owned)),
-        "available": resource.is_available(),
-        "show": presence.and_then(|presence| presence.child_text("show")),
-        "status": presence.and_then(|presence| presence.child_text("status")),
-        "priority": resource.priority,
-        "unacknowledged": managed.map_or(0, |managed| managed.queue.len()),
-        "resumable_until": managed.and_then(|managed| managed.detached).map(|it| clocks.date_of(it.until).0 / 1_000),
-    })
+    ClientDetails {
+        resource: resource.jid.resource().as_str().to_owned(),
+        node: resource.socket.node,
+        software: caps.and_then(|caps| caps.attr("node").map(ToOwned::to_owned)),
+        available: resource.is_available(),
+        show: presence.and_then(|presence| presence.child_text("show")),
+        status: presence.and_then(|presence| presence.child_text("status")),
+        priority: resource.priority,
+        unacknowledged: managed.map_or(0, |managed| managed.queue.len() as u64),
+        resumable_until: managed
+            .and_then(|managed| managed.detached)
+            .map(|it| clocks.date_of(it.until).0 / 1_000),
+    }
 }
 
 fn room(cx: &mut RoomCx<'_, '_>, iq: &Stanza) -> IqAnswer {
@@ -74,7 +226,7 @@ fn room(cx: &mut RoomCx<'_, '_>, iq: &Stanza) -> IqAnswer {
         .as_ref()
         .is_some_and(|from| cx.step.options.is_host_address(from))
     {
-        IqAnswer::Result(Some(room::payload("room", &cx.room.inspect())))
+        IqAnswer::Result(Some(room::payload(InspectRoom::NAME, &cx.room.inspect())))
     } else {
         unknown()
     }
@@ -82,6 +234,46 @@ fn room(cx: &mut RoomCx<'_, '_>, iq: &Stanza) -> IqAnswer {
 
 #[cfg(test)]
 mod tests {
+    use muster_proto::room::payload;
+    use muster_proto::stanza::{IqType, Stanza};
+    use serde_json::{Value, json};
+
+    use super::{InspectAccount, InspectRoom, Inspection};
+
+    fn read<I: Inspection>(name: &'static str, sent: &Value) -> I::Response {
+        let answer = Stanza::iq(IqType::Result, "", Some(&payload(name, sent)));
+        I::response(&answer).unwrap().unwrap()
+    }
+
+    #[test]
+    fn an_account_has_the_members_of_version_0_1_0() {
+        let client = json!({
+            "resource": "balcony", "node": 7, "software": null, "available": true, "show": "away",
+            "status": null, "priority": -1, "unacknowledged": 3, "resumable_until": 1_600,
+        });
+        let sent =
+            json!({ "contacts": 2, "waiting": 1, "last_active": 1_000, "clients": [client] });
+
+        assert_eq!(json!(read::<InspectAccount>("account", &sent)), sent);
+    }
+
+    #[test]
+    fn a_room_writes_the_members_of_its_type_and_version_0_1_0_omits_the_reach() {
+        let mut world = crate::testing::new_world();
+        let juliet = world.enter("juliet@capulet.lit/balcony");
+        world.says(
+            juliet,
+            "<presence to='hall@conference.capulet.lit/Juliet'><x xmlns='http://jabber.org/protocol/muc'/></presence>",
+        );
+        let mut sent = world.room("hall@conference.capulet.lit").unwrap().inspect();
+
+        let details = read::<InspectRoom>("room", &sent);
+        assert_eq!(details.occupants.len(), 1);
+        assert_eq!(json!(details), sent);
+
+        sent.as_object_mut().unwrap().remove("reach").unwrap();
+        assert_eq!(read::<InspectRoom>("room", &sent).reach, "anyone");
+    }
 
     #[test]
     fn only_the_server_may_look_at_accounts_and_rooms() {

@@ -6,7 +6,7 @@
 mod accounts;
 mod call;
 mod disabling;
-mod inspection;
+pub mod inspection;
 mod invitations;
 mod notices;
 mod online;
