@@ -313,8 +313,7 @@ async fn identify_token(
         && let Some(why) = shared
             .token_owners
             .suspension(&super::system(shared)?, token)
-            .await
-            .map_err(ApiError::unavailable)?
+            .await?
     {
         let why = format!("the token is suspended: {why}");
         return Err(ApiError::new(StatusCode::UNAUTHORIZED, why));

@@ -53,22 +53,21 @@ pub(super) async fn current(
         .and_then(|cookie| SessionToken::parse(cookie.value()))
         .ok_or_else(unauthorized)?;
     let system = shared.system().ok_or_else(ApiError::starting)?;
-    let validity =
-        match other_home(&system.options(), &token.account).map_err(ApiError::unavailable)? {
-            None => {
-                shared
-                    .sessions
-                    .check(system.providers(), &token, now())
-                    .await?
-            }
-            Some(_) if !system.options().has_role(&token.account) => Validity::Ended,
-            Some(home) => {
-                let checked = Call::CheckSession(token.to_string())
-                    .send(&system.accounts(), home)
-                    .await;
-                checked.map_err(ApiError::unavailable)?
-            }
-        };
+    let validity = match other_home(&system.options(), &token.account)? {
+        None => {
+            shared
+                .sessions
+                .check(system.providers(), &token, now())
+                .await?
+        }
+        Some(_) if !system.options().has_role(&token.account) => Validity::Ended,
+        Some(home) => {
+            let checked = Call::CheckSession(token.to_string())
+                .send(&system.accounts(), home)
+                .await;
+            checked.map_err(ApiError::unavailable)?
+        }
+    };
     match validity {
         Validity::Ended => Err(unauthorized()),
         Validity::Cached if !permission.admits(Scope::Read) => {

@@ -11,6 +11,9 @@ use muster_tenant_state::settings::SettingsError;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use crate::site_calls::Moving;
+use crate::token_owners::OwnerError;
+
 /// The statuses that any operation can have, each with its code and its meaning.
 pub const ERRORS: [(u16, &str, &str); 8] = [
     (
@@ -189,6 +192,18 @@ impl From<GroupError> for ApiError {
 impl From<StoreError> for ApiError {
     fn from(error: StoreError) -> Self {
         Self::new(StatusCode::SERVICE_UNAVAILABLE, error.to_string())
+    }
+}
+
+impl From<Moving> for ApiError {
+    fn from(error: Moving) -> Self {
+        Self::unavailable(error.to_string())
+    }
+}
+
+impl From<OwnerError> for ApiError {
+    fn from(error: OwnerError) -> Self {
+        Self::unavailable(error.to_string())
     }
 }
 

@@ -173,8 +173,7 @@ fn choose(
                 .filter(|it| it.node().is_some());
             let home = address
                 .map(|it| other_home(options, &it.to_bare()))
-                .transpose()
-                .map_err(ApiError::unavailable)?;
+                .transpose()?;
             home.map(|home| home.unwrap_or(options.sites.me()))
         }
         _ => None,

@@ -128,15 +128,20 @@ pub async fn send<T: DeserializeOwned>(
         .map_err(|error| format!("The answer of the other site is invalid: {error}"))
 }
 
+/// An account or a room moves to another site, so no site answers for it now.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
+#[error("{}", is_moving(.0))]
+pub struct Moving(BareJid);
+
 /// The site that answers for an address. `None`: this one.
 ///
 /// # Errors
 /// The address is moving.
-pub fn other_home(options: &Options, address: &BareJid) -> Result<Option<SiteId>, String> {
+pub fn other_home(options: &Options, address: &BareJid) -> Result<Option<SiteId>, Moving> {
     match options.location(address) {
         Location::Here => Ok(None),
         Location::At(site) => Ok(Some(site)),
-        Location::Moving => Err(is_moving(address)),
+        Location::Moving => Err(Moving(address.clone())),
     }
 }
 

@@ -9,6 +9,7 @@ use std::time::Duration;
 use jid::BareJid;
 use muster_actors::{System, TokenLookup};
 use muster_config::tokens::{self, StoredToken};
+use muster_proto::store::StoreError;
 use muster_tenant_state::settings::StoredSettings;
 use parking_lot::Mutex;
 use tokio::time::timeout;
@@ -18,6 +19,17 @@ use crate::site_calls::Call;
 /// How long a request waits for the owner's home at another site.
 const HOME_TIME_MAX: Duration = Duration::from_secs(2);
 
+/// The reason why the state of a token's owner is unknown.
+#[derive(Debug, thiserror::Error)]
+pub enum OwnerError {
+    /// The owner's home is this site, and the store has failed.
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    /// The owner's home is another site, which has never answered this node.
+    #[error("the home site of the token's owner {0} does not answer")]
+    Unanswered(BareJid),
+}
+
 /// Checks the owners of tokens.
 #[derive(Default)]
 pub struct TokenOwners {
@@ -26,12 +38,12 @@ pub struct TokenOwners {
 }
 
 impl TokenOwners {
-    /// Why a token is suspended. The error says why the state of its owner is unknown.
+    /// Why a token is suspended.
     pub async fn suspension(
         &self,
         system: &System,
         token: &StoredToken,
-    ) -> Result<Option<String>, String> {
+    ) -> Result<Option<String>, OwnerError> {
         let Some(owner) = &token.owner else {
             return Ok(None);
         };
@@ -50,11 +62,10 @@ impl TokenOwners {
         Ok((!is_enabled).then(|| format!("its owner {owner} is disabled")))
     }
 
-    async fn is_enabled(&self, system: &System, owner: &BareJid) -> Result<bool, String> {
+    async fn is_enabled(&self, system: &System, owner: &BareJid) -> Result<bool, OwnerError> {
         let Some(home) = system.options().foreign_home(owner) else {
             self.last_answers.lock().remove(owner);
-            let is_enabled = system.providers().is_enabled(owner).await;
-            return is_enabled.map_err(|error| error.to_string());
+            return Ok(system.providers().is_enabled(owner).await?);
         };
 
         let call = Call::CheckTokenOwner(owner.clone());
@@ -65,7 +76,7 @@ impl TokenOwners {
         }
         // The programs of a site must work during a cut.
         let last = last_answers.get(owner).copied();
-        last.ok_or_else(|| format!("the home site of the token's owner {owner} does not answer"))
+        last.ok_or_else(|| OwnerError::Unanswered(owner.clone()))
     }
 
     /// Finds the working tokens of the settings and of a file by their ids.
@@ -89,7 +100,11 @@ impl TokenOwners {
             let (owners, system) = (self.clone(), system.clone());
             Box::pin(async move {
                 match stored {
-                    Some(token) => Ok(owners.suspension(&system, &token).await?.is_none()),
+                    Some(token) => owners
+                        .suspension(&system, &token)
+                        .await
+                        .map(|why| why.is_none())
+                        .map_err(|error| error.to_string()),
                     None => Ok(is_in_file),
                 }
             })

@@ -28,6 +28,7 @@ use muster_proto::session::roster::{self, Item, ROSTER};
 use muster_proto::store::catalogue::{self, Removal, Shape, Table};
 use muster_proto::store::{Page, Size, StoreError};
 use muster_proto::{datetime, export, session};
+use serde::Serialize;
 use serde_json::{Value, json};
 
 /// The number of concurrent queries to the store.
@@ -86,6 +87,37 @@ pub struct ArchiveSize {
     pub stored: Size,
     /// The number of messages that were removed because of the limits of the configuration.
     pub removed: u64,
+}
+
+/// One record of an account's personal data. A message has an id and a time, and any other record
+/// has a name.
+#[derive(Debug, Serialize)]
+pub struct Record {
+    /// For example `roster`, `vcard` or `archive`.
+    pub kind: &'static str,
+    /// The key of the record, such as the address of a contact.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub name: Option<String>,
+    /// The id of a message in its log.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub id: Option<String>,
+    /// The time of a message, in the format of RFC 3339.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub time: Option<String>,
+    /// The stored JSON, or a text with XML.
+    pub value: Value,
+}
+
+impl Record {
+    fn named(kind: &'static str, name: &str, value: Value) -> Self {
+        Self {
+            kind,
+            name: Some(name.to_owned()),
+            id: None,
+            time: None,
+            value,
+        }
+    }
 }
 
 /// The data of an account for XEP-0227, with the [`FIRST_PAGE`] of each log.
@@ -236,7 +268,7 @@ impl Archives {
             let (records, next) = self.export_page(address, after.as_deref(), None).await?;
             records
                 .iter()
-                .try_for_each(|record| writeln!(out, "{record}"))?;
+                .try_for_each(|record| writeln!(out, "{}", json!(record)))?;
             let Some(next) = next else { return Ok(()) };
             after = Some(next);
         }
@@ -255,7 +287,7 @@ impl Archives {
         address: &str,
         after: Option<&str>,
         running: Option<&Options>,
-    ) -> Result<(Vec<Value>, Option<String>), ArchiveError> {
+    ) -> Result<(Vec<Record>, Option<String>), ArchiveError> {
         let account = self.account(address).await?;
         let store = &*self.storage;
         let mut records = vec![];
@@ -276,7 +308,7 @@ impl Archives {
                 .with_shared_contacts(&account, contacts, running)
                 .await?
             {
-                records.push(json!({"kind": ROSTER.name, "name": contact, "value": item}));
+                records.push(Record::named(ROSTER.name, contact.as_str(), json!(item)));
             }
         }
         for table in tables.into_iter().skip(first) {
@@ -299,9 +331,13 @@ impl Archives {
                     {
                         let time =
                             datetime::stamp(archive::imported::date_of(id, &xml, account.as_str()));
-                        records.push(
-                            json!({"kind": kind, "id": id.to_string(), "time": time, "value": to_json(&xml)}),
-                        );
+                        records.push(Record {
+                            kind,
+                            name: None,
+                            id: Some(id.to_string()),
+                            time: Some(time),
+                            value: to_json(&xml),
+                        });
                         bytes += xml.len();
                         if count == EXPORT_PAGE || bytes >= EXPORT_PAGE_BYTES {
                             return Ok((records, Some(format!("{kind}.{id}"))));
@@ -493,7 +529,7 @@ fn is_exported(table: &Table) -> bool {
 
 /// The record for a stored field, without the keys of the store and without secrets. `None`: the
 /// field is internal state.
-fn exported(table: &str, field: &str, value: Value) -> Option<Value> {
+fn exported(table: &'static str, field: &str, value: Value) -> Option<Record> {
     let only = |value: &Value, names: &[&str]| {
         Value::from_iter(names.iter().map(|name| (*name, value[*name].clone())))
     };
@@ -534,7 +570,7 @@ fn exported(table: &str, field: &str, value: Value) -> Option<Value> {
         },
         _ => return None,
     };
-    Some(json!({"kind": kind, "name": name, "value": value}))
+    Some(Record::named(kind, name, value))
 }
 
 /// Parses stored JSON. Other content, such as XML, becomes a string.

@@ -84,7 +84,7 @@ async fn ask_home<P: HomePage>(
     let Some(account) = P::account(request, system, &body) else {
         return Ok(None);
     };
-    let Some(home) = other_home(&system.options(), &account).map_err(ApiError::unavailable)? else {
+    let Some(home) = other_home(&system.options(), &account)? else {
         return Ok(None);
     };
     let page: P = send(system, home, &page_call::<P>(request, body, &account))

@@ -358,7 +358,7 @@ async fn finish(
     let has_home = system.options().foreign_home(&user.account).is_some();
     let account = user.account.clone();
     let secret = match home
-        .map_err(|why| refuse(StatusCode::SERVICE_UNAVAILABLE, &why))?
+        .map_err(|why| refuse(StatusCode::SERVICE_UNAVAILABLE, &why.to_string()))?
         .filter(|_| has_home)
     {
         None => begin_session(shared, system, &origin, &user, flow.page).await,

@@ -46,7 +46,8 @@ struct ListedInvitation {
     /// A digest of the token. It can revoke the invitation, but not use it.
     token: String,
     /// The account that invites, or a domain.
-    owner: String,
+    #[schema(value_type = String)]
+    owner: BareJid,
     expires: String,
     /// Whether the invitation permits a registration.
     account: bool,
@@ -99,7 +100,7 @@ pub(super) async fn invite(
 fn to_listed((token, invitation): &(Token, Invitation)) -> ListedInvitation {
     ListedInvitation {
         token: token.to_string(),
-        owner: token.owner.to_string(),
+        owner: token.owner.clone(),
         expires: datetime::stamp(invitation.expires),
         account: invitation.account,
         contact: invitation.contact,

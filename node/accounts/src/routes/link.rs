@@ -13,7 +13,7 @@ use muster_api::caller::Caller;
 use muster_api::error::{ApiError, malformed};
 use muster_api::forwarding::{self, calling_site, is_forwarded};
 use muster_api::reply::invalid_answer;
-use muster_api::site_calls::other_home;
+use muster_api::site_calls::{Moving, other_home};
 use muster_api::state::Shared;
 use muster_proto::accounts::AccountEnvironment;
 use muster_proto::audit;
@@ -57,7 +57,7 @@ pub(super) async fn link(
             ..entry
         });
     }
-    let at_home = async |(home, accounts): (Result<Option<SiteId>, String>, Vec<LinkEntry>)| {
+    let at_home = async |(home, accounts): (Result<Option<SiteId>, Moving>, Vec<LinkEntry>)| {
         let part = LinkRequest {
             accounts,
             ..request
@@ -65,7 +65,7 @@ pub(super) async fn link(
         let results = match home {
             Ok(None) => Ok(link_here(&shared, &users, &http, &caller, &part).await),
             Ok(Some(site)) => link_at(&system, site, &http, &caller, &part).await,
-            Err(why) => Err(ApiError::unavailable(why)),
+            Err(moving) => Err(ApiError::from(moving)),
         };
         results.unwrap_or_else(|error| {
             part.accounts

@@ -95,7 +95,7 @@ pub(super) async fn log_in(
     let account = BareJid::strict(&jid).map_err(|_| wrong_credentials())?;
     let system = shared.system().ok_or_else(ApiError::starting)?;
     let origin = forwarding::origin(&request);
-    let token = match other_home(&system.options(), &account).map_err(ApiError::unavailable)? {
+    let token = match other_home(&system.options(), &account)? {
         None => log_in_here(&shared, &origin, &account, &password, code.as_deref()).await?,
         Some(home) => {
             let call = Call::LogIn(origin, account.clone(), password, code);
@@ -318,7 +318,7 @@ pub(super) async fn log_out(
 ) -> WithCookie<Done> {
     if let Some(session) = caller.session() {
         let system = shared.system().ok_or_else(ApiError::starting)?;
-        match other_home(&system.options(), &session.account).map_err(ApiError::unavailable)? {
+        match other_home(&system.options(), &session.account)? {
             None => end_session(&shared, session).await?,
             Some(home) => {
                 let ended = Call::EndSession(session.to_string())

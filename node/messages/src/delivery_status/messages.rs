@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 
+use jid::BareJid;
 use muster_proto::archive::time_of;
 use muster_proto::datetime;
 use muster_proto::stanza::Condition;
@@ -22,15 +23,18 @@ pub struct MessageStatus {
     /// error is left, the time of that error.
     time: String,
     /// The sender, without a resource or a nickname.
-    from: String,
+    #[schema(value_type = String)]
+    from: BareJid,
     /// The receiver, likewise.
-    to: String,
+    #[schema(value_type = String)]
+    to: BareJid,
     /// The id that the sender gave the message. Null if it has none, or if it is not 1 to 64
     /// letters, digits and `-_+=`.
     id: Option<String>,
     state: DeliveryState,
     /// The addresses whose archives have the message.
-    archives: Vec<String>,
+    #[schema(value_type = Vec<String>)]
+    archives: Vec<BareJid>,
     queue: Option<WaitingQueue>,
     /// The time of the receipt (XEP-0184).
     confirmed: Option<String>,
@@ -265,9 +269,8 @@ impl Message {
         let state = self.state();
 
         let archives = [
-            self.is_in_sender_archive
-                .then(|| sender.address.to_string()),
-            self.receiver_entry.map(|_| receiver.address.to_string()),
+            self.is_in_sender_archive.then(|| sender.address.clone()),
+            self.receiver_entry.map(|_| receiver.address.clone()),
         ];
         let explanation = match state {
             DeliveryState::Refused => self.refusal.map(causes_of_refusal),
@@ -276,8 +279,8 @@ impl Message {
         };
         MessageStatus {
             time: datetime::stamp(time_of(self.at)),
-            from: sender.address.to_string(),
-            to: receiver.address.to_string(),
+            from: sender.address.clone(),
+            to: receiver.address.clone(),
             id: self.id.as_ref().and_then(MessageId::shown),
             state,
             archives: archives.into_iter().flatten().collect(),

@@ -9,7 +9,7 @@ use muster_accounts::routes::accounts::users;
 use muster_actors::System;
 use muster_api::asking::request;
 use muster_api::caller::Caller;
-use muster_api::error::{ApiError, malformed};
+use muster_api::error::ApiError;
 use muster_api::placement::is_account;
 use muster_api::state::Shared;
 use muster_api::{ApiResult, Done};
@@ -24,7 +24,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use utoipa::{IntoParams, ToSchema};
 
-use crate::archives::{ArchiveError, Archives};
+use crate::archives::{ArchiveError, Archives, Record};
 
 /// An id with so many entries is ambiguous, even if they are equal.
 const SAME_ID_MAX: usize = 20;
@@ -86,7 +86,8 @@ pub(super) struct ArchivedMessage {
 #[derive(Serialize, ToSchema)]
 pub(super) struct RemovedMessage {
     /// The accounts whose archives have lost the message.
-    archives: Vec<String>,
+    #[schema(value_type = Vec<String>)]
+    archives: Vec<BareJid>,
 }
 
 impl ArchivedMessage {
@@ -420,7 +421,7 @@ pub(super) async fn remove_from_account(
         )
         .await
     };
-    let mut archives = vec![account.to_string()];
+    let mut archives = vec![account.clone()];
     for message in to_remove(&shared, &account, &id).await? {
         let peer = message
             .users()
@@ -431,7 +432,7 @@ pub(super) async fn remove_from_account(
         // The copy goes first, so a repeated request still has the text by which it finds the copy.
         if let Some(peer) = peer {
             for copy in copies_at(&shared, &peer, &account, &message).await? {
-                archives.push(peer.to_string());
+                archives.push(peer.clone());
                 caller.record(peer.clone());
                 remove(&peer, &copy).await?;
             }
@@ -471,7 +472,14 @@ pub(super) async fn export(
     let (records, next) = archives(&system)
         .export_page(account.as_str(), cursor.after.as_deref(), None)
         .await?;
-    let records = serde_json::from_value(records.into()).map_err(|error| malformed(&error))?;
+    let record = |record: Record| ExportRecord {
+        kind: record.kind.to_owned(),
+        name: record.name,
+        id: record.id,
+        time: record.time,
+        value: record.value,
+    };
+    let records = records.into_iter().map(record).collect();
     Ok(Json(ExportPage { records, next }))
 }
 

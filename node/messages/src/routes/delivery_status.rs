@@ -184,7 +184,7 @@ impl SideReader<'_> {
             Err(Unexamined::Foreign)
         } else if !self.caller.may(Target::Address(owner)) {
             Err(Unexamined::Forbidden)
-        } else if let Some(home) = other_home(&options, owner).map_err(ApiError::unavailable)? {
+        } else if let Some(home) = other_home(&options, owner)? {
             let side = self.ask_home(home, owner, contact).await;
             side.ok_or_else(|| Unexamined::SiteUnanswered(options.site_name(home)))
         } else {

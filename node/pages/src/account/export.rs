@@ -19,7 +19,7 @@ use muster_api::state::Shared;
 use muster_api::{ApiError, forwarding};
 use muster_proto::share::Share;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use serde_json::{Value, json};
 use tokio::sync::mpsc;
 
 use super::{credentials_of_session, session_ended};
@@ -100,7 +100,7 @@ async fn send_pages(
 ) -> Result<(), ApiError> {
     let mut after: Option<String> = None;
     loop {
-        let home = other_home(&system.options(), &token.account).map_err(ApiError::unavailable)?;
+        let home = other_home(&system.options(), &token.account)?;
         let page: Page = match home {
             None => read_page(shared, system, token, after.as_deref()).await?,
             Some(home) => forwarding::send(system, home, &Call::Export(token.to_string(), after))
@@ -164,5 +164,6 @@ async fn read_page(
     let accounts = system.accounts();
     let read = archives.export_page(token.account.as_str(), after, Some(&*options));
     let (records, next) = accounts.paced(read).await?;
+    let records = records.iter().map(|record| json!(record)).collect();
     Ok(Page { records, next })
 }

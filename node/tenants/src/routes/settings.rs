@@ -119,7 +119,7 @@ pub(super) async fn tokens(shared: Data<Shared>) -> ApiResult<TokenList> {
     for (name, token) in shared.settings.status().tokens.clone() {
         let suspension = shared.token_owners.suspension(&system, &token).await;
         tokens.push(ListedToken {
-            suspension: suspension.unwrap_or_else(Some),
+            suspension: suspension.unwrap_or_else(|error| Some(error.to_string())),
             name,
             scopes: token.scopes,
             domain: token.domain,
