@@ -1,7 +1,7 @@
 //! The mark, the expiry, and the requests to a bucket.
 
 use std::fs;
-use std::io::{BufRead, BufReader, Write};
+use std::io::{BufRead, BufReader, Read, Write};
 use std::path::Path;
 use std::sync::mpsc;
 

@@ -1,11 +1,11 @@
-//! Creation and inspection of rooms by administrators. The server sends these requests from its own
+//! Creation of rooms by administrators. The server sends these requests from its own
 //! address, on behalf of the administration API.
 
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::Room;
 use super::affiliations::{Affiliation, Entry};
-use super::config::{Config, TEXT_BYTES_MAX, Whois, too_long};
+use super::config::{Config, TEXT_BYTES_MAX, too_long};
 use crate::entities::machine::Step;
 use crate::ns;
 use crate::stanza::{Condition, Stanza};
@@ -88,45 +88,6 @@ impl Room {
     /// Whether the room has been created.
     pub fn exists(&self) -> bool {
         self.exists
-    }
-
-    /// A description of the room for administrators, as JSON.
-    pub fn inspect(&self) -> Value {
-        let occupant = |occupant: &super::Occupant| {
-            json!({
-                "nick": occupant.nick(),
-                "jid": occupant.user.as_str(),
-                "role": occupant.role.name(),
-                "affiliation": occupant.affiliation.name(),
-                "clients": occupant.sessions.len(),
-            })
-        };
-
-        let people = |affiliation| {
-            let entries = self.affiliations.iter();
-            let these = entries.filter(move |(_, entry)| entry.affiliation == affiliation);
-            these.map(|(user, _)| user.as_str()).collect::<Vec<_>>()
-        };
-
-        json!({
-            "jid": self.address.as_str(),
-            "name": self.config.name,
-            "description": self.config.description,
-            "subject": self.subject.message.as_ref().and_then(|message| message.child_text("subject")),
-            "persistent": self.config.persistent,
-            "public": self.config.public,
-            "reach": self.reach().name(),
-            "members_only": self.config.members_only,
-            "moderated": self.config.moderated,
-            "password": self.config.password.is_some(),
-            "anonymous": self.config.whois == Whois::Moderators,
-            "owners": people(Affiliation::Owner),
-            "admins": people(Affiliation::Admin),
-            // `granted_members` are the users who are members only through a shared group.
-            "members": people(Affiliation::Member).len() + self.granted_members().len(),
-            "banned": people(Affiliation::Outcast).len(),
-            "occupants": self.occupants.iter().map(occupant).collect::<Vec<_>>(),
-        })
     }
 }
 

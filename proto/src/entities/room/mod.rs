@@ -31,6 +31,7 @@ mod features;
 mod hidden;
 pub mod history;
 pub mod import;
+pub mod inspection;
 mod invite;
 mod join;
 mod kept_sessions;

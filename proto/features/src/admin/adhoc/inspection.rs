@@ -9,8 +9,9 @@ use muster_proto::hooks::{AddressKind, Cx, Hooks, IqAnswer, RoomCx, RoomFilter, 
 use muster_proto::machine::{Clocks, Incarnation};
 use muster_proto::ns;
 use muster_proto::room;
+use muster_proto::room::inspection::RoomDetails;
 use muster_proto::session::Resource;
-use muster_proto::stanza::{Condition, IqType, Stanza};
+use muster_proto::stanza::{Condition, IqType, Kind, Stanza};
 use muster_proto::xml::el;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -30,13 +31,16 @@ pub trait Inspection {
         Stanza::iq(IqType::Get, "", Some(&el(Self::NAME, ns::INSPECTION))).with_to(to.clone())
     }
 
-    /// Reads the details from the entity's answer. `None`: the answer has no payload.
+    /// Reads the details from the entity's answer. `None`: the answer is an error, or has no
+    /// payload.
     ///
     /// # Errors
     /// The payload does not fit the type of the response.
     fn response(answer: &Stanza) -> serde_json::Result<Option<Self::Response>> {
         answer
             .child(Self::NAME, ns::INSPECTION)
+            // An error repeats the empty payload of the request.
+            .filter(|_| answer.kind == Kind::Iq(IqType::Result))
             .map(|payload| serde_json::from_str(&payload.text()))
             .transpose()
     }
@@ -92,64 +96,6 @@ pub struct ClientDetails {
     pub unacknowledged: u64,
     /// The end of the resume timeout, in seconds since 1970. `None` while the client is connected.
     pub resumable_until: Option<u64>,
-}
-
-/// The state of a room, which [`room::Room::inspect`] writes.
-#[derive(Debug, Serialize, Deserialize)]
-pub struct RoomDetails {
-    /// The address of the room.
-    pub jid: BareJid,
-    /// The name that clients show.
-    pub name: String,
-    /// The description in the configuration.
-    pub description: String,
-    /// The text of the subject.
-    pub subject: Option<String>,
-    /// Whether the room stays when it is empty.
-    pub persistent: bool,
-    /// Whether everybody can find the room.
-    pub public: bool,
-    /// The users who need no invitation if the room is not public: `domain`, `unlisted` or `anyone`.
-    #[serde(default = "any_reach")]
-    pub reach: String,
-    /// Whether only members can join.
-    pub members_only: bool,
-    /// Whether only occupants with voice can write.
-    pub moderated: bool,
-    /// Whether the room has a password.
-    pub password: bool,
-    /// Whether only moderators see the addresses of occupants.
-    pub anonymous: bool,
-    /// The users with the affiliation `owner`.
-    pub owners: Vec<BareJid>,
-    /// The users with the affiliation `admin`.
-    pub admins: Vec<BareJid>,
-    /// The number of members, including those through a shared group.
-    pub members: u64,
-    /// The number of outcasts.
-    pub banned: u64,
-    /// The users in the room.
-    pub occupants: Vec<OccupantDetails>,
-}
-
-/// The reach of a room on a node of version 0.1.0, which names no reach and admits anyone.
-pub fn any_reach() -> String {
-    "anyone".to_owned()
-}
-
-/// An occupant of a room.
-#[derive(Debug, Serialize, Deserialize)]
-pub struct OccupantDetails {
-    /// The nickname.
-    pub nick: String,
-    /// The real address of the user.
-    pub jid: BareJid,
-    /// The name of the role in XEP-0045.
-    pub role: String,
-    /// The name of the affiliation in XEP-0045.
-    pub affiliation: String,
-    /// The number of clients that have joined with this nickname.
-    pub clients: u64,
 }
 
 pub(super) fn register(hooks: &mut Hooks) {
@@ -226,7 +172,8 @@ fn room(cx: &mut RoomCx<'_, '_>, iq: &Stanza) -> IqAnswer {
         .as_ref()
         .is_some_and(|from| cx.step.options.is_host_address(from))
     {
-        IqAnswer::Result(Some(room::payload(InspectRoom::NAME, &cx.room.inspect())))
+        let details = json!(cx.room.inspect());
+        IqAnswer::Result(Some(room::payload(InspectRoom::NAME, &details)))
     } else {
         unknown()
     }
@@ -238,11 +185,18 @@ mod tests {
     use muster_proto::stanza::{IqType, Stanza};
     use serde_json::{Value, json};
 
-    use super::{InspectAccount, InspectRoom, Inspection};
+    use super::{InspectAccount, InspectRoom, Inspection, el, ns};
 
     fn read<I: Inspection>(name: &'static str, sent: &Value) -> I::Response {
         let answer = Stanza::iq(IqType::Result, "", Some(&payload(name, sent)));
         I::response(&answer).unwrap().unwrap()
+    }
+
+    #[test]
+    fn a_refusal_has_no_details() {
+        let refusal = Stanza::iq(IqType::Error, "", Some(&el("room", ns::INSPECTION)));
+
+        assert!(InspectRoom::response(&refusal).unwrap().is_none());
     }
 
     #[test]
@@ -265,7 +219,7 @@ mod tests {
             juliet,
             "<presence to='hall@conference.capulet.lit/Juliet'><x xmlns='http://jabber.org/protocol/muc'/></presence>",
         );
-        let mut sent = world.room("hall@conference.capulet.lit").unwrap().inspect();
+        let mut sent = json!(world.room("hall@conference.capulet.lit").unwrap().inspect());
 
         let details = read::<InspectRoom>("room", &sent);
         assert_eq!(details.occupants.len(), 1);
