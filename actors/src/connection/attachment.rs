@@ -12,8 +12,6 @@ pub(super) enum Attachment {
     Requested,
     /// The connection has its session.
     Attached(PackedId),
-    /// The answer has arrived after the connection had detached, so no further report is due.
-    Late(PackedId),
 }
 
 /// A session's id without alignment. An aligned id would make each socket 8 bytes larger.
@@ -26,7 +24,7 @@ impl Attachment {
     pub(super) fn sid(self) -> Option<SessionId> {
         match self {
             Self::Detached | Self::Requested => None,
-            Self::Attached(id) | Self::Late(id) => Some(id.0),
+            Self::Attached(id) => Some(id.0),
         }
     }
 
@@ -40,20 +38,18 @@ impl Attachment {
 
     /// The connection asks for a session.
     pub(super) fn request(&mut self) {
-        *self = match *self {
-            Self::Detached | Self::Requested => Self::Requested,
-            Self::Attached(id) | Self::Late(id) => Self::Attached(id),
-        };
+        if !self.has_session() {
+            *self = Self::Requested;
+        }
     }
 
     /// The entity has given the connection this session.
     pub(super) fn attach(&mut self, sid: SessionId) {
-        debug_assert!(!self.has_session(), "a repeated answer opens no session");
-        *self = if self.awaits_answer() {
-            Self::Attached(PackedId(sid))
-        } else {
-            Self::Late(PackedId(sid))
-        };
+        debug_assert!(
+            self.awaits_answer(),
+            "only an awaited answer opens a session"
+        );
+        *self = Self::Attached(PackedId(sid));
     }
 
     /// Leaves the session, or gives the request up. Returns whether the entity expects a report.

@@ -165,6 +165,11 @@ impl Socket {
             ToSocket::Steps(_) => {}
             // The next owner has repeated the answer.
             ToSocket::Bound { .. } | ToSocket::Resumed(_) if self.attachment.has_session() => {}
+            // The report of this connection's end can overtake its request, which waits at the
+            // entity. Without a second report, the session would never learn of that end.
+            ToSocket::Bound { .. } | ToSocket::Resumed(_) if !self.attachment.awaits_answer() => {
+                self.context.undo_attach(self.id, &message);
+            }
             ToSocket::Bound { sid, jid, inline } => {
                 // The admission queue has paced this login, so the first requests of the session
                 // are not paced again.

@@ -12,7 +12,7 @@ use muster_cluster::State::{Down, Joining, Up};
 use muster_cluster::{Incarnation, Slot};
 use muster_proto::accounts::stored::look_up;
 use muster_proto::hooks::Features;
-use muster_proto::machine::{SocketId, ToSocket};
+use muster_proto::machine::{Input, SessionRequest, SocketId, ToSocket};
 use muster_proto::options::Limits;
 use muster_proto::sasl::Credentials;
 use muster_proto::session::Session;
@@ -27,7 +27,10 @@ use super::io::Io;
 use crate::connection::registry::SocketCall;
 use crate::connection::registry::SocketRegistry;
 use crate::context::NodeContext;
+use crate::delivery::completion::DeliveryContext;
 use crate::entity::EntityActor;
+use crate::kinds::EntityKind;
+use crate::message::call::Call;
 use crate::overload::pacer;
 use crate::storage::Batch;
 use crate::testing;
@@ -705,6 +708,38 @@ fn an_owner_that_lacks_stanzas_lets_the_client_resume() {
                 .contains("<resource-constraint")
         );
     });
+}
+
+#[actix::test]
+async fn a_session_that_its_connection_no_longer_awaits_ends() {
+    let context = context(Limits::default()).await;
+    let _detached = stranger(&context);
+    let mut other = client(&context).await;
+
+    let login = Input::Login {
+        socket: SocketId {
+            node: Incarnation(7),
+            number: 1,
+        },
+        request: SessionRequest::Bind {
+            resource: Some("late".into()),
+            anonymous: false,
+            inline: None,
+        },
+        instead_of: None,
+    };
+    let romeo = "romeo@capulet.lit".parse().unwrap();
+    let call = Call::Input(login, DeliveryContext::default());
+    context.call(Session::ID, &romeo, call);
+    // The entity answers, the socket reports, and the entity ends the session.
+    for executor in std::iter::repeat_n(&context.executors, 4).flatten() {
+        executor.barrier().await;
+    }
+
+    let ping =
+        "<iq type='get' id='p' to='romeo@capulet.lit/late'><ping xmlns='urn:xmpp:ping'/></iq>";
+    other.write_all(ping.as_bytes()).await.unwrap();
+    hears(&mut other, "<service-unavailable").await;
 }
 
 /// RFC 6120 §4.4.

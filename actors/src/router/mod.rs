@@ -590,7 +590,7 @@ impl NodeContext {
     }
 
     /// Detaches a session that was bound or resumed for a connection that has ended meanwhile.
-    /// Called with each message that could not be passed to its socket.
+    /// Other messages have no effect.
     pub fn undo_attach(self: &Arc<Self>, socket: SocketId, message: &ToSocket) {
         let account = match message {
             ToSocket::Bound { jid, .. } => jid.to_bare(),
