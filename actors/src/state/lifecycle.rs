@@ -2,7 +2,7 @@
 //! stop.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 
 use muster_cluster::Fitness;
 use parking_lot::Mutex;
@@ -11,8 +11,8 @@ use super::stops::StopState;
 
 /// The stages of a node's end, in their order. A node that serves has reached none.
 ///
-/// The first three belong to a drain, which an operator can cancel. Only a node that stores its
-/// entities reaches the others, and it never leaves them.
+/// The first three belong to a drain, which an operator can cancel. A node never leaves the
+/// others. Only a node that stores its entities gets beyond `Stopping`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Stage {
     /// The node is not ready, and still takes connections. A node that a later process has replaced
@@ -22,6 +22,8 @@ pub(crate) enum Stage {
     Draining,
     /// The node closes its connections, and refuses other servers too.
     Closing,
+    /// The stop has begun, so the drain cannot be cancelled any more.
+    Stopping,
     /// The connections are closed, and the timers of entities wait.
     Closed,
     /// The entities have finished their work.
@@ -35,12 +37,12 @@ pub(crate) enum Stage {
 }
 
 impl Stage {
-    /// The number by which other nodes know the stage. The stages of a drain have zero.
+    /// The number by which other nodes know the stage. The stages up to `Stopping` have zero.
     pub(crate) fn number(self) -> u8 {
-        (self as u8).saturating_sub(Self::Closing as u8)
+        (self as u8).saturating_sub(Self::Stopping as u8)
     }
 
-    fn bit(self) -> u8 {
+    fn bit(self) -> u16 {
         1 << self as u8
     }
 }
@@ -49,8 +51,8 @@ impl Stage {
 #[derive(Default)]
 pub struct Lifecycle {
     /// One bit for each [`Stage`] that the node has entered. The last stage alone would not
-    /// suffice, because the cancellation of a drain can take effect at any later stage.
-    stages: AtomicU8,
+    /// suffice, because a node can skip the stages of a drain.
+    stages: AtomicU16,
     /// Whether the node has been able to serve connections, at least once in this incarnation.
     pub(crate) started: AtomicBool,
     /// Whether all slots have arrived and all nodes had their replicas, at least
@@ -80,10 +82,12 @@ impl Lifecycle {
         next(before) != before
     }
 
-    /// Leaves the stages of a drain.
-    pub(crate) fn cancel_drain(&self) {
-        let drain = Stage::Leaving.bit() | Stage::Draining.bit() | Stage::Closing.bit();
-        self.stages.fetch_and(!drain, Ordering::AcqRel);
+    /// Leaves the stages of a drain, unless the node is stopping. Returns whether it has left them.
+    pub(crate) fn cancel_drain(&self) -> bool {
+        let unless_stopping = |stages| (stages < Stage::Stopping.bit()).then_some(0);
+        self.stages
+            .try_update(Ordering::AcqRel, Ordering::Acquire, unless_stopping)
+            .is_ok()
     }
 
     /// Whether the node has reached a stage. A stop in a hurry skips stages, which count too.
@@ -120,17 +124,19 @@ impl Lifecycle {
 
 #[cfg(test)]
 mod tests {
-    use super::Stage::{Closed, Closing, Draining, Ending, Frozen, Leaving, Quiet, Stored};
+    use super::Stage::{
+        Closed, Closing, Draining, Ending, Frozen, Leaving, Quiet, Stopping, Stored,
+    };
     use super::*;
 
-    const STAGES: [Stage; 8] = [
-        Leaving, Draining, Closing, Closed, Quiet, Frozen, Stored, Ending,
+    const STAGES: [Stage; 9] = [
+        Leaving, Draining, Closing, Stopping, Closed, Quiet, Frozen, Stored, Ending,
     ];
 
     #[test]
     fn a_node_enters_each_stage_once_and_reports_its_number() {
         let lifecycle = Lifecycle::default();
-        for (stage, number) in STAGES.into_iter().zip([0, 0, 0, 1, 2, 3, 4, 5]) {
+        for (stage, number) in STAGES.into_iter().zip([0, 0, 0, 0, 1, 2, 3, 4, 5]) {
             assert!(!lifecycle.has_reached(stage), "{stage:?}");
             assert!(lifecycle.enter(stage) && !lifecycle.enter(stage));
             assert!(lifecycle.has_reached(stage), "{stage:?}");
@@ -145,19 +151,21 @@ mod tests {
             lifecycle.enter(stage);
         }
 
-        lifecycle.cancel_drain();
+        assert!(lifecycle.cancel_drain());
 
         assert!(!lifecycle.enter(Closing));
-        assert_eq!(STAGES.map(|it| lifecycle.has_reached(it)), [false; 8]);
+        assert_eq!(STAGES.map(|it| lifecycle.has_reached(it)), [false; 9]);
     }
 
     #[test]
     fn a_stop_has_reached_the_stages_that_it_skips_and_cannot_be_cancelled() {
         let lifecycle = Lifecycle::default();
 
+        lifecycle.enter(Draining);
         lifecycle.enter(Frozen);
-        lifecycle.cancel_drain();
+        assert!(!lifecycle.cancel_drain());
 
+        assert!(lifecycle.is_draining());
         let reached = [Closed, Quiet, Frozen, Stored].map(|it| lifecycle.has_reached(it));
         assert_eq!(reached, [true, true, true, false]);
         assert_eq!(lifecycle.stage_number(), 3);

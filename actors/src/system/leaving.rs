@@ -12,7 +12,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use muster_cluster::{Conflict, Incarnation, Liveness, Load, Member, Slot, State};
+use muster_cluster::{Conflict, Incarnation, Liveness, Load, Member, Slot, State, TransitionError};
 use muster_proto::stream::{StreamCondition, StreamError};
 use tokio::time::Instant;
 
@@ -191,15 +191,20 @@ impl System {
     /// Ends a drain: the node takes slots and connections again.
     ///
     /// # Errors
-    /// The node was removed from the cluster or stopped meanwhile.
-    pub async fn cancel_drain(&self) -> Result<(), muster_cluster::TransitionError> {
+    /// The node was removed from the cluster, or its stop has begun.
+    pub async fn cancel_drain(&self) -> Result<(), TransitionError> {
+        let lifecycle = &self.context.lifecycle;
+        if lifecycle.has_reached(Stage::Stopping) {
+            return Err(TransitionError::Stopped);
+        }
+
         self.cluster.join().await?;
-        self.context
-            .lifecycle
-            .stops
-            .has_lost_entities
-            .store(false, Ordering::Relaxed);
-        self.context.lifecycle.cancel_drain();
+        if !lifecycle.cancel_drain() {
+            return Err(TransitionError::Stopped);
+        }
+
+        let has_lost_entities = &lifecycle.stops.has_lost_entities;
+        has_lost_entities.store(false, Ordering::Relaxed);
         tracing::info!("the drain was cancelled; this node takes sessions and rooms again");
         Ok(())
     }

@@ -218,6 +218,7 @@ impl System {
     pub async fn stop(&self, hurry: impl Future<Output = ()>) -> Result<(), IncompleteStop> {
         let lifecycle = &self.context.lifecycle;
         lifecycle.enter(Stage::Leaving);
+        lifecycle.enter(Stage::Stopping);
         self.tasks().stop();
 
         // `None` means that no other node can take the slots. This node has not left then, and
