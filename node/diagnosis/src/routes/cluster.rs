@@ -124,8 +124,12 @@ pub struct ClusterTraffic {
     pub nodes: BTreeMap<String, Option<NodeTraffic>>,
     /// The values that `nodes` lacks: those from before a restart, and those of nodes that have
     /// ended or do not answer.
+    #[serde(default)]
+    #[schema(required = true)]
     earlier: Vec<TrafficCopy>,
     /// The newest time for which the values can be added, in seconds since 1970.
+    #[serde(default)]
+    #[schema(required = true)]
     until: u64,
 }
 

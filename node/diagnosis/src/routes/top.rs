@@ -58,6 +58,8 @@ pub struct Top {
     unanswered: Vec<String>,
     /// The nodes that have started again within the period, each with the seconds that it has
     /// counted since. Their earlier counts are missing.
+    #[serde(default)]
+    #[schema(required = true)]
     pub restarted: BTreeMap<String, u64>,
 }
 
