@@ -49,13 +49,6 @@ pub(super) fn stranger(context: &Arc<NodeContext>) -> TcpStream {
     TcpStream::from_std(client).unwrap()
 }
 
-/// A client that has asked for a session.
-async fn newcomer(context: &Arc<NodeContext>) -> TcpStream {
-    let mut client = stranger(context);
-    client.write_all(words().as_bytes()).await.unwrap();
-    client
-}
-
 /// The input with which a client gets a session.
 pub(super) fn words() -> String {
     let header = "<stream:stream to='capulet.lit' version='1.0' xmlns='jabber:client' \
@@ -84,7 +77,14 @@ async fn hurried(context: &Arc<NodeContext>) {
 
 /// A client that has a session.
 pub(crate) async fn client(context: &Arc<NodeContext>) -> TcpStream {
-    let mut client = newcomer(context).await;
+    client_at(context, "orchard").await
+}
+
+/// A client of Romeo that has bound this resource.
+pub(crate) async fn client_at(context: &Arc<NodeContext>, resource: &str) -> TcpStream {
+    let mut client = stranger(context);
+    let words = words().replace("orchard", resource);
+    client.write_all(words.as_bytes()).await.unwrap();
     hears(&mut client, "<jid>").await;
     client
 }

@@ -8,10 +8,10 @@ mod loading;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use muster_cluster::{Incarnation, Slot};
+use muster_cluster::Slot;
 use muster_proto::archive::ARCHIVE;
 use muster_proto::hooks::{Feature, Features, Filter, Hooks, RoomFilter, Spec, Verdict};
-use muster_proto::machine::{Input, SessionId, SessionRequest, SocketId};
+use muster_proto::machine::{Input, SessionId, SocketId};
 use muster_proto::options::Limits;
 use muster_proto::session::Session;
 use muster_proto::session::offline::OFFLINE;
@@ -21,6 +21,7 @@ use parking_lot::Mutex;
 use tokio::io::AsyncReadExt;
 
 use super::Call;
+use crate::connection::tests::client_at;
 use crate::context::NodeContext;
 use crate::delivery::completion::{Completion, CompletionState, DeliveryContext, IdempotencyKey};
 use crate::kinds::{EntityKind, KindId};
@@ -222,14 +223,7 @@ fn a_room_that_panics_keeps_its_occupants() {
     actix::System::new().block_on(async {
         let clumsy = Arc::new(AtomicBool::new(false));
         let context = clumsy_world(clumsy.clone()).await;
-        let (socket, _client) = testing::connection(&context);
-        let request = SessionRequest::Bind { resource: Some("a".into()), anonymous: false, inline: None };
-        let bind = Input::Login { socket, request, instead_of: None };
-        context.call(
-            Session::ID,
-            &"romeo@capulet.lit".parse().unwrap(),
-            Call::Input(bind, DeliveryContext::default()),
-        );
+        let _client = client_at(&context, "a").await;
         let romeo = "from='romeo@capulet.lit/a'";
         says(
             &context,
@@ -294,28 +288,10 @@ fn an_account_with_two_clients_counts_as_two_sessions() {
                 .await
                 .expect("the count changes");
         };
-        let clients = [testing::connection(&context), testing::connection(&context)];
-        for number in [1, 2] {
-            let request = SessionRequest::Bind {
-                resource: None,
-                anonymous: false,
-                inline: None,
-            };
-            let socket = SocketId {
-                node: Incarnation(7),
-                number,
-            };
-            let bind = Input::Login {
-                socket,
-                request,
-                instead_of: None,
-            };
-            context.call(
-                Session::ID,
-                &"romeo@capulet.lit".parse().unwrap(),
-                Call::Input(bind, DeliveryContext::default()),
-            );
-        }
+        let clients = [
+            client_at(&context, "a").await,
+            client_at(&context, "b").await,
+        ];
         until(2).await;
         assert_eq!(context.kinds.of::<Session>().count(), 1);
         let is_inspected = Arc::new(AtomicBool::new(false));
