@@ -5,7 +5,7 @@
 //! [`confirmation`] is overdue, so the access of a user without a token ends too.
 //!
 //! A provider with a fault can refuse all tokens, and a revocation cannot be undone. So a round
-//! weighs its refusals together: see [`Round::conclude`].
+//! weighs its refusals together: see `Round::conclude`.
 //!
 //! Many providers replace a token at each use, and then refuse the old one. So a record notes each
 //! request before it is sent. After a lost answer, a refusal says nothing about the user.

@@ -120,7 +120,7 @@ impl Record {
     }
 }
 
-/// The data of an account for XEP-0227, with the [`FIRST_PAGE`] of each log.
+/// The data of an account for XEP-0227, with the `FIRST_PAGE` of each log.
 pub struct User {
     /// `None`: the store has no such account.
     pub credentials: Option<Credentials>,

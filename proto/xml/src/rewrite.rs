@@ -1,4 +1,4 @@
-//! Writes stored XML in the form of the [writer](crate::writer), without building its tree.
+//! Writes stored XML in the form of the [writer], without building its tree.
 
 use std::borrow::Cow;
 

@@ -411,7 +411,7 @@ fn may_read(caller: &Caller, list: &RuleList) -> bool {
 }
 
 /// A note for the delivery status, if the rules now stop a message without a text. Like
-/// [`explain`], it names only a readable rule.
+/// `explain`, it names only a readable rule.
 pub async fn note_if_stopped(
     system: &System,
     caller: &Caller,

@@ -129,7 +129,7 @@ struct StoredBytes {
     files: u64,
 }
 
-/// The figures of a [`Record`] that single tasks write.
+/// The figures of a `Record` that single tasks write.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Summary {

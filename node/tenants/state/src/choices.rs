@@ -1,6 +1,6 @@
 //! Refuses a change of the configuration that would hide stored data.
 //!
-//! A starting node [`check`]s its configuration against [`CHOICES`], and then [`record`]s it. Each
+//! A starting node [`check`]s its configuration against [`CHOICES`], and then `record`s it. Each
 //! refusal names a way to migrate, and the entry of `storage.abandon` that gives the data up. The
 //! synchronisation with a directory records `id_attribute` itself.
 

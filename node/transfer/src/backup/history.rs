@@ -39,7 +39,7 @@ pub struct History {
     /// due a while after it.
     pub(super) since: u64,
     /// The runs, newest first. They include the last complete one and the
-    /// [failures](Self::failures), however many runs have followed.
+    /// `failures`, however many runs have followed.
     pub runs: Vec<BackupRun>,
     /// For each destination, the first run that has begun since one has ended. A killed run
     /// leaves only this entry.

@@ -1,6 +1,6 @@
 //! The copy of the queues in the store. It survives the crash of a single server, or of all nodes.
 //!
-//! After each step, the owner appends the new [durable](is_durable) stanzas to a log. Their senders
+//! After each step, the owner appends the new durable stanzas to a log. Their senders
 //! get the acknowledgement after that write. A confirmed stanza leaves the log, and a refused one
 //! is replaced by its error until that error is safe. A machine that loads sends all entries again.
 //!

@@ -2,7 +2,7 @@
 //! (XEP-0045 §7.4, §7.5, §8.1).
 //!
 //! The *reflection* of a message is the copy that the room sends to its occupants. `events::rooms`
-//! writes events for external receivers, such as webhooks. A [journal](crate::events::journal) must
+//! writes events for external receivers, such as webhooks. A [journal] must
 //! miss no event, so a message is refused while the journal's queue is full.
 //!
 //! `unlock.rs` says when a room is locked, and `persist.rs` when it is busy.
