@@ -1,5 +1,5 @@
-//! What every subject of a node needs: logs, metrics, secrets, listening sockets, the data directory
-//! and the client for outgoing HTTP requests.
+//! This crate has the parts that all subjects use: logs, metrics, secrets, listening sockets, the
+//! data directory and the client for outgoing HTTP requests.
 //!
 //! Nothing here knows a subject. Code that only one subject needs belongs to that subject.
 

@@ -1,4 +1,4 @@
-//! What a node keeps in memory as a member of its cluster and of its site.
+//! A node keeps this state in memory, as a member of its cluster and of its site.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};

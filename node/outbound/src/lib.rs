@@ -1,5 +1,5 @@
-//! What a node sends to other services: events for webhooks, journals and Redis streams, the
-//! questions of delivery rules to their filters, and push notifications.
+//! This crate sends events to webhooks, journals and Redis streams. It also asks the filters of
+//! delivery rules, and sends push notifications.
 
 pub mod events;
 pub mod filters;

@@ -45,7 +45,7 @@ pub enum TokenError {
     Credentials(#[from] CredentialError),
 }
 
-/// What the holder of a token becomes.
+/// The kind of member that a token admits.
 #[derive(Clone, Copy, Debug)]
 pub enum Holder {
     /// A node of this cluster.

@@ -1,5 +1,5 @@
-//! What the [class](crate::classify) of a stanza means for one account: whether it wakes a phone,
-//! and whether it can wait.
+//! An account decides by the [class](crate::classify) of a stanza whether it wakes a phone, and
+//! whether it can wait.
 
 use crate::entities::session::Session;
 use crate::model::classify::{Class, Content, Urgency, Wake, classify};
