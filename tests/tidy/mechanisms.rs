@@ -228,7 +228,7 @@ const SPAWNS: &[(&str, usize)] = &[
     // The driver watches its permanent tasks, and the node watches the driver.
     ("cluster/", 19),
     // The command waits for these threads.
-    ("node/cli/src/", 5),
+    ("node/cli/src/", 4),
     // The monitor of a server catches the panics of its probes.
     ("node/directory/ldap/", 1),
     // Each of the others ends with one request, timer or connection.
@@ -237,7 +237,15 @@ const SPAWNS: &[(&str, usize)] = &[
     ("actors/storage/", 3),
     ("node/import/", 1),
     ("node/http/src/", 1),
-    ("node/", 29),
+    ("node/api/", 1),
+    ("node/base/", 6),
+    ("node/demo/", 1),
+    ("node/diagnosis/", 1),
+    ("node/fleet/", 7),
+    ("node/pages/", 7),
+    ("node/server/", 3),
+    ("node/transfer/", 1),
+    ("node/directory/src/", 1),
     ("", 0),
 ];
 
