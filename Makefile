@@ -121,7 +121,7 @@ package = -p $(or $(shell sed -n '2s/^name = "\(.*\)"$$/\1/p' $(1)/Cargo.toml),$
 
 .PHONY: t
 t: needs ## Run the tests whose names contain T in the crates IN: make t T=blocking, make t IN=actors T=replica
-	@set -o pipefail; cargo test --locked --no-default-features -p muster-dependencies $(foreach crate,$(IN),$(call package,$(crate))) --tests -q -- \
+	@set -o pipefail; CARGO_INCREMENTAL=1 cargo test --locked --no-default-features -p muster-dependencies $(foreach crate,$(IN),$(call package,$(crate))) --tests -q -- \
 	  --include-ignored $(addprefix --skip ,$(LONG_TESTS)) $(T) | \
 	  awk '{ print; fflush() } /^running [1-9]/ { ran = 1 } END { if (!ran) print "No test ran in $(IN). Check T and IN."; exit !ran }'
 

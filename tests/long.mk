@@ -5,7 +5,7 @@ test-long: $(if $(filter test-long,$(MAKECMDGOALS)),$(addprefix long-,$(T))) ## 
 	@$(if $(T),true,sed -nE 's/^long-([a-z-]+):.*## /\1\t/p' $(MAKEFILE_LIST) | sort | expand -t 18)
 
 # The build for tests of upgrades. It compiles for longer than it runs, so it is not optimised.
-NEXT_VERSION := --config profile.dev.incremental=false $(NO_JEMALLOC) --features muster/next-version,muster-simulation/next-version
+NEXT_VERSION := $(NO_JEMALLOC) --features muster/next-version,muster-simulation/next-version
 
 .PHONY: next-version
 next-version: needs web
