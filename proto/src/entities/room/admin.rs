@@ -16,12 +16,14 @@ use std::collections::BTreeSet;
 use jid::{BareJid, Jid};
 use minidom::Element;
 
+use super::affiliation_lists::AffiliationLists;
 use super::affiliations::{Affiliation, Entry, Role};
 use super::broadcast::{Audience, Notice};
 use super::config::Whois;
 use super::errors::{malformed, no_occupant};
 use super::occupants::Occupant;
 use super::pending_broadcasts::OccupantUpdate;
+use super::permissions::{fits_lists, keeps_an_owner};
 use super::versions::CHANGES_MAX;
 use super::{Change, Room};
 use crate::entities::machine::{Env, Machine, Step};
@@ -89,6 +91,48 @@ impl Item {
             Self::Affiliation { affiliation, .. } => *affiliation >= Affiliation::Admin,
             Self::Role { .. } => false,
         }
+    }
+
+    /// The entry of a user after this item; `None` removes the entry.
+    fn entry(&self, affiliations: &AffiliationLists, iq: &Stanza, env: &Env<'_>) -> Option<Entry> {
+        let Item::Affiliation {
+            user,
+            affiliation,
+            nick,
+            reason,
+            self_registered,
+        } = self
+        else {
+            return None;
+        };
+
+        let old = affiliations.nick_of(user).map(ToOwned::to_owned);
+        // Outcasts have no reserved nickname (§9.1). An empty nickname removes the
+        // reservation (§9.5).
+        let nick = nick
+            .clone()
+            .or(old)
+            .filter(|nick| !nick.is_empty() && *affiliation != Affiliation::Outcast);
+
+        // `granted_by` names the user who first made this user a member. A later change by somebody
+        // else does not replace it.
+        let by = changer(iq, env);
+        let granted_by = match affiliations
+            .get(user)
+            .filter(|old| old.affiliation >= Affiliation::Member)
+        {
+            Some(old) if by.as_ref().is_some_and(|by| by != user) => old.granted_by.clone(),
+            _ => by.filter(|_| *affiliation >= Affiliation::Member),
+        };
+
+        let entry = Entry {
+            affiliation: *affiliation,
+            nick,
+            reason: reason.clone(),
+            self_registered: *self_registered,
+            granted_by,
+        };
+        (*affiliation != Affiliation::None).then_some(entry)
     }
 }
 
@@ -231,10 +275,9 @@ impl Room {
             items
                 .iter()
                 .try_for_each(|item| self.check_permission(item, &iq, user, step))?;
-            self.keeps_an_owner(&items)?;
-            // `fits` checks the limit on the number of affiliations. `charge_changes` applies the
-            // rate limit for the broadcasts that the items cause.
-            self.fits(&items, step)?;
+            keeps_an_owner(&self.affiliations, &items)?;
+            fits_lists(&self.affiliations, &items, step)?;
+            // The rate limit applies to the broadcasts that the items cause.
             self.charge_changes(self.changed_by(&items), user, step)?;
             Ok(items)
         });
@@ -391,7 +434,7 @@ impl Room {
                 .user()
                 .filter(|_| step.options.is_node_request(iq))
                 .cloned();
-            let entry = self.entry(&item, iq, step);
+            let entry = item.entry(&self.affiliations, iq, step);
             let absent = self.apply_item(
                 item,
                 entry,
@@ -431,55 +474,12 @@ impl Room {
         iq: &Stanza,
         env: &Env<'_>,
     ) -> Vec<Write> {
-        let write =
-            |item: &Item| Some(self.entry_writes(item.user()?, self.entry(item, iq, env).as_ref()));
+        let write = |item: &Item| {
+            let user = item.user()?;
+            let entry = item.entry(&self.affiliations, iq, env);
+            Some(self.entry_writes(user, entry.as_ref()))
+        };
         items.iter().filter_map(write).flatten().collect()
-    }
-
-    /// The entry of a user after an item; `None` removes the entry.
-    fn entry(&self, item: &Item, iq: &Stanza, env: &Env<'_>) -> Option<Entry> {
-        let Item::Affiliation {
-            user,
-            affiliation,
-            nick,
-            reason,
-            self_registered,
-        } = item
-        else {
-            return None;
-        };
-
-        let old = self
-            .affiliations
-            .get(user)
-            .and_then(|entry| entry.nick.clone());
-        // Outcasts have no reserved nickname (§9.1). An empty nickname removes the
-        // reservation (§9.5).
-        let nick = nick
-            .clone()
-            .or(old)
-            .filter(|nick| !nick.is_empty() && *affiliation != Affiliation::Outcast);
-
-        // `granted_by` names the user who first made this user a member. A later change by somebody
-        // else does not replace it.
-        let by = changer(iq, env);
-        let granted_by = match self
-            .affiliations
-            .get(user)
-            .filter(|old| old.affiliation >= Affiliation::Member)
-        {
-            Some(old) if by.as_ref().is_some_and(|by| by != user) => old.granted_by.clone(),
-            _ => by.filter(|_| *affiliation >= Affiliation::Member),
-        };
-
-        let entry = Entry {
-            affiliation: *affiliation,
-            nick,
-            reason: reason.clone(),
-            self_registered: *self_registered,
-            granted_by,
-        };
-        (*affiliation != Affiliation::None).then_some(entry)
     }
 
     /// Applies an item. If it concerns a user who is not in the room, returns the user and

@@ -4,8 +4,6 @@
 //! A user can also be a member without an entry in the room, because a [shared
 //! group](crate::groups) grants the room to its members (`is_granted`, `shared_groups.rs`).
 
-use std::collections::BTreeMap;
-
 use jid::nickname::Nickname;
 use jid::{BareJid, Jid};
 use serde::{Deserialize, Serialize};
@@ -64,9 +62,6 @@ pub struct Entry {
     #[serde(default)]
     pub granted_by: Option<BareJid>,
 }
-
-/// All affiliations except `none`, by bare JID. An outcast can also be a domain.
-pub(super) type Affiliations = BTreeMap<BareJid, Entry>;
 
 impl Affiliation {
     const ALL: [Self; 5] = [
@@ -175,12 +170,12 @@ impl Room {
             return entry.affiliation;
         }
 
-        // A ban can apply to a whole domain (XEP-0045 §9.2).
-        let domain = user.to_domain();
-        match self.affiliations.get(&domain) {
-            Some(entry) if entry.affiliation == Affiliation::Outcast => Affiliation::Outcast,
-            _ if self.is_granted(user) => Affiliation::Member,
-            _ => own.map_or(Affiliation::None, |entry| entry.affiliation),
+        if self.affiliations.bans_domain_of(user) {
+            Affiliation::Outcast
+        } else if self.is_granted(user) {
+            Affiliation::Member
+        } else {
+            own.map_or(Affiliation::None, |entry| entry.affiliation)
         }
     }
 
@@ -214,6 +209,7 @@ impl Room {
         let jid = Jid::new(name).ok()?;
         let user = match jid.resource() {
             Some(nick) if jid.to_bare() == self.address => self
+                .affiliations
                 .reserved_for(&comparable(nick.as_str()))
                 .first()?
                 .clone(),
@@ -238,6 +234,7 @@ impl Room {
     /// the members of shared groups can be reserved.
     pub(super) fn is_reserved(&self, nick: &Nickname, user: &BareJid) -> bool {
         let mut holders = self
+            .affiliations
             .reserved_for(nick)
             .iter()
             .chain(self.keepers_of(nick))
@@ -245,32 +242,6 @@ impl Room {
         match holders.peek() {
             Some(_) => holders.any(|other| other != user),
             None => self.is_name_of_other_member(nick, user),
-        }
-    }
-
-    /// The users for whom the nickname is reserved.
-    fn reserved_for(&self, nick: &Nickname) -> &[BareJid] {
-        let all = self.affiliations.iter();
-        self.reserved.users(nick, || {
-            all.filter_map(|(user, entry)| Some((entry.nick.as_deref()?, user)))
-        })
-    }
-
-    /// Changes the affiliation of a user, and the index of reserved nicknames with it.
-    pub(super) fn affiliate(&mut self, user: BareJid, entry: Option<Entry>) {
-        if let Some(nick) = entry.as_ref().and_then(|entry| entry.nick.as_ref()) {
-            self.reserved.add(nick, &user);
-        }
-
-        // The cached hash, from which the version of the lists is computed, is now outdated.
-        self.affiliations_hash.take();
-        let old = match entry {
-            Some(entry) => self.affiliations.insert(user.clone(), entry),
-            None => self.affiliations.remove(&user),
-        };
-
-        if let Some(nick) = old.and_then(|old| old.nick) {
-            self.reserved.remove(&nick, &user);
         }
     }
 }

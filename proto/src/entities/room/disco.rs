@@ -7,6 +7,7 @@
 use minidom::Element;
 
 use super::Room;
+use super::affiliation_lists::AffiliationLists;
 use super::config::Whois;
 use crate::entities::hooks::AddressKind;
 use crate::entities::machine::{Env, Step};
@@ -27,7 +28,9 @@ impl Room {
         let query = iq.child("query", ns::DISCO_INFO);
         match query.as_ref().and_then(|query| query.attr("node")) {
             None | Some("") => step.route(iq.result(Some(&self.info(user, step)))),
-            Some(RESERVED_NICK) => step.route(iq.result(Some(&self.reserved_nick(iq)))),
+            Some(RESERVED_NICK) => {
+                step.route(iq.result(Some(&reserved_nick(&self.affiliations, iq))))
+            }
             // The room forwards all extensions.
             Some(TRAFFIC) => {
                 step.refuse(
@@ -218,19 +221,18 @@ impl Room {
             .with("node", ns::COMMANDS)
             .children_of(env.features.room().commands.iter().copied().map(item))
     }
+}
 
-    /// The nickname that is reserved for the requester.
-    fn reserved_nick(&self, iq: &Stanza) -> Element {
-        let entry = iq
-            .from
-            .as_ref()
-            .and_then(|from| self.affiliations.get(&from.to_bare()));
-        let nick = entry.and_then(|entry| entry.nick.as_deref());
+/// The nickname that is reserved for the requester.
+fn reserved_nick(affiliations: &AffiliationLists, iq: &Stanza) -> Element {
+    let nick = iq
+        .from
+        .as_ref()
+        .and_then(|from| affiliations.nick_of(&from.to_bare()));
 
-        el("query", ns::DISCO_INFO)
-            .with("node", RESERVED_NICK)
-            .children_of(nick.map(identity))
-    }
+    el("query", ns::DISCO_INFO)
+        .with("node", RESERVED_NICK)
+        .children_of(nick.map(identity))
 }
 
 fn no_node() -> StanzaError {

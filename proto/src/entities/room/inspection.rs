@@ -76,11 +76,7 @@ impl Room {
             affiliation: occupant.affiliation.name().to_owned(),
             clients: occupant.sessions.len() as u64,
         };
-        let people = |affiliation| {
-            let entries = self.affiliations.iter();
-            let these = entries.filter(move |(_, entry)| entry.affiliation == affiliation);
-            these.map(|(user, _)| user)
-        };
+        let people = |affiliation| self.affiliations.users_with(affiliation);
         let subject = self.subject.message.as_ref();
 
         RoomDetails {

@@ -195,10 +195,7 @@ impl Room {
         let neutral = self.neutral_nick(user);
         let name = if is_anonymous { neutral.as_str() } else { name };
         let present = self.occupants.of_user(user).map(Occupant::nick);
-        let registered = self
-            .affiliations
-            .get(user)
-            .and_then(|entry| entry.nick.as_deref());
+        let registered = self.affiliations.nick_of(user);
         let kept = self
             .kept_nicks(user)
             .and_then(|nicks| nicks.last())

@@ -13,6 +13,7 @@
 
 mod access;
 pub mod admin;
+mod affiliation_lists;
 pub mod affiliations;
 mod anonymity;
 pub mod archived;
@@ -63,8 +64,6 @@ mod unlock;
 mod versions;
 mod voice;
 
-use std::sync::OnceLock;
-
 use jid::{BareJid, FullJid, Jid};
 use serde::{Deserialize, Serialize};
 
@@ -92,11 +91,11 @@ use crate::model::events::journal;
 use crate::ns;
 use crate::stanza::{Condition, IqType, Kind, Stanza};
 use crate::store::{Query, Reply, StoreError};
-use affiliations::{Affiliation, Affiliations, Entry, Role};
+use affiliation_lists::AffiliationLists;
+use affiliations::{Affiliation, Entry, Role};
 use config::Config;
 use history::{History, HistoryEntry};
 use invite::{Invitation, Invitations};
-use nick_index::NickIndex;
 use occupants::{Occupant, Occupants};
 
 /// A room. Its serialised form is its snapshot.
@@ -110,7 +109,7 @@ pub struct Room {
     locked: bool,
     config: Config,
     subject: Subject,
-    affiliations: Affiliations,
+    affiliations: AffiliationLists,
     pub(crate) occupants: Occupants,
     history: History,
     /// The state of features.
@@ -123,12 +122,6 @@ pub struct Room {
     #[cfg(feature = "next-version")]
     #[serde(default, with = "crate::wire::Since::<{ crate::wire::NEXT }>")]
     pub steps: u64,
-    /// The nicknames in `affiliations`.
-    #[serde(skip)]
-    reserved: NickIndex,
-    /// A hash of `affiliations`, so that a join does not visit them.
-    #[serde(skip)]
-    affiliations_hash: OnceLock<[u8; 32]>,
     #[serde(skip)]
     writing: persist::PendingStoreRequests,
     /// The state of features that is not replicated.
@@ -256,7 +249,7 @@ impl Machine for Room {
             locked: false,
             config: Config::default(),
             subject: Subject::default(),
-            affiliations: Affiliations::new(),
+            affiliations: AffiliationLists::default(),
             occupants: Occupants::default(),
             history: History::default(),
             features: States::default(),
@@ -264,8 +257,6 @@ impl Machine for Room {
             invitations: Invitations::default(),
             #[cfg(feature = "next-version")]
             steps: 0,
-            reserved: NickIndex::default(),
-            affiliations_hash: OnceLock::new(),
             writing: persist::PendingStoreRequests::default(),
             transient: Transient::default(),
             budget: budget::Budget::default(),
@@ -362,7 +353,7 @@ impl Machine for Room {
             Change::AffiliationAndRole(nick, affiliation, role) => {
                 self.occupants.set(&nick, affiliation, role)
             }
-            Change::Affiliation(user, entry) => self.affiliate(user, entry),
+            Change::Affiliation(user, entry) => self.affiliations.set(user, entry),
             Change::Configured(config) => {
                 self.locked = false;
                 self.opens_at = None;
@@ -698,9 +689,7 @@ impl Room {
         self.locked = false;
         self.config = Config::default();
         self.subject = Subject::default();
-        self.affiliations.clear();
-        self.affiliations_hash.take();
-        self.reserved = NickIndex::default();
+        self.affiliations = AffiliationLists::default();
         self.occupants = Occupants::default();
         self.history = History::default();
         // The heads of the journals outlive the room.

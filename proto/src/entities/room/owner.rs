@@ -13,12 +13,15 @@ use jid::{BareJid, Jid};
 use minidom::Element;
 
 use super::admin::Item;
+use super::affiliation_lists::AffiliationLists;
 use super::affiliations::{Affiliation, Role};
 use super::broadcast::{Audience, Notice, unavailable};
 use super::config::{Config, Whois};
 use super::errors::{malformed, owners_only};
 use super::occupants::{Occupant, Occupants};
 use super::pending_broadcasts::OccupantUpdate;
+use super::permissions::{fits_lists, keeps_an_owner};
+use super::register::revocations;
 use super::settings::Settings;
 use super::{Change, Room};
 use crate::entities::hooks::{FeatureChange, RoomEvent, State};
@@ -48,9 +51,11 @@ impl Room {
         }
 
         let people = |var: &str, label: &str, affiliation: Affiliation| {
-            Field::new(FieldKind::JidMulti, var)
-                .label(label)
-                .values(self.users_with(affiliation).map(ToString::to_string))
+            Field::new(FieldKind::JidMulti, var).label(label).values(
+                self.affiliations
+                    .users_with(affiliation)
+                    .map(ToString::to_string),
+            )
         };
         // `offered_config` shows a locked room as persistent if it would become so by default.
         let mut form = self
@@ -67,13 +72,6 @@ impl Room {
             .field(people(OWNERS, "Owners of the room", Affiliation::Owner));
 
         step.route(iq.result(Some(&el("query", ns::MUC_OWNER).child(form.to_element()))));
-    }
-
-    fn users_with(&self, affiliation: Affiliation) -> impl Iterator<Item = &BareJid> {
-        self.affiliations
-            .iter()
-            .filter(move |(_, entry)| entry.affiliation == affiliation)
-            .map(|(user, _)| user)
     }
 
     /// Handles a submitted configuration or a request to destroy the room.
@@ -131,7 +129,7 @@ impl Room {
             .changed(form, &step.options.limits)
             .and_then(|mut config| {
                 let settings = self.changed_settings(form, &mut config, step)?;
-                let items = self.affiliation_changes(form, step)?;
+                let items = affiliation_changes(&self.affiliations, form, step)?;
                 let affected = affected(&self.occupants, &self.config, &config);
                 let remain = affected
                     .iter()
@@ -179,7 +177,7 @@ impl Room {
     ) {
         // Users who became members by registering lose that membership if the room
         // becomes restricted.
-        items.extend(self.revocations(&config, &items));
+        items.extend(revocations(&self.affiliations, &config, &items));
         let mut writes = self.config_writes(&config, step);
         if config.persistent {
             writes.extend(self.affiliation_writes(&items, &iq, step));
@@ -197,65 +195,6 @@ impl Room {
             // This also answers the request.
             room.apply_items(items, iq, step);
         });
-    }
-
-    /// The changes of affiliation that follow from the complete lists of administrators and owners
-    /// in the form (§10.2).
-    ///
-    /// A user whom the form drops from a list becomes a member. A list that the form
-    /// omits does not change.
-    fn affiliation_changes(&self, form: &Form, env: &Env<'_>) -> Result<Vec<Item>, StanzaError> {
-        let mut items = Vec::new();
-        let mut named = BTreeSet::new();
-        for (var, affiliation) in [(OWNERS, Affiliation::Owner), (ADMINS, Affiliation::Admin)] {
-            let Some(wanted) = form.jids(var)? else {
-                continue;
-            };
-            let wanted: BTreeSet<_> = wanted.into_iter().map(Jid::into_bare).collect();
-
-            let change = |user: &BareJid, affiliation| Item::Affiliation {
-                user: user.clone(),
-                affiliation,
-                nick: None,
-                reason: None,
-                self_registered: false,
-            };
-
-            let lost = self
-                .users_with(affiliation)
-                .filter(|user| !wanted.contains(*user) && !named.contains(*user));
-            items.extend(lost.map(|user| change(user, Affiliation::Member)));
-
-            let is = |user: &BareJid| {
-                self.affiliations
-                    .get(user)
-                    .is_some_and(|entry| entry.affiliation == affiliation)
-            };
-            items.extend(
-                wanted
-                    .iter()
-                    .filter(|user| !is(user))
-                    .map(|user| change(user, affiliation)),
-            );
-
-            named.extend(wanted);
-        }
-
-        // A user who moves from one list to the other keeps the new affiliation.
-        let gained: BTreeSet<_> = items
-            .iter()
-            .filter(|item| item.is_promotion())
-            .filter_map(Item::user)
-            .cloned()
-            .collect();
-        items.retain(|item| {
-            item.is_promotion() || item.user().is_none_or(|user| !gained.contains(user))
-        });
-
-        self.keeps_an_owner(&items)?;
-        // Checks the limit of the number of affiliations.
-        self.fits(&items, env)?;
-        Ok(items)
     }
 
     /// The writes for a new configuration. A room that becomes persistent is stored whole, and one
@@ -445,6 +384,68 @@ impl Room {
             }
         });
     }
+}
+
+/// The changes of affiliation that follow from the complete lists of administrators and owners
+/// in the form (§10.2).
+///
+/// A user whom the form drops from a list becomes a member. A list that the form
+/// omits does not change.
+fn affiliation_changes(
+    affiliations: &AffiliationLists,
+    form: &Form,
+    env: &Env<'_>,
+) -> Result<Vec<Item>, StanzaError> {
+    let mut items = Vec::new();
+    let mut named = BTreeSet::new();
+    for (var, affiliation) in [(OWNERS, Affiliation::Owner), (ADMINS, Affiliation::Admin)] {
+        let Some(wanted) = form.jids(var)? else {
+            continue;
+        };
+        let wanted: BTreeSet<_> = wanted.into_iter().map(Jid::into_bare).collect();
+
+        let change = |user: &BareJid, affiliation| Item::Affiliation {
+            user: user.clone(),
+            affiliation,
+            nick: None,
+            reason: None,
+            self_registered: false,
+        };
+
+        let lost = affiliations
+            .users_with(affiliation)
+            .filter(|user| !wanted.contains(*user) && !named.contains(*user));
+        items.extend(lost.map(|user| change(user, Affiliation::Member)));
+
+        let is = |user: &BareJid| {
+            affiliations
+                .get(user)
+                .is_some_and(|entry| entry.affiliation == affiliation)
+        };
+        items.extend(
+            wanted
+                .iter()
+                .filter(|user| !is(user))
+                .map(|user| change(user, affiliation)),
+        );
+
+        named.extend(wanted);
+    }
+
+    // A user who moves from one list to the other keeps the new affiliation.
+    let gained: BTreeSet<_> = items
+        .iter()
+        .filter(|item| item.is_promotion())
+        .filter_map(Item::user)
+        .cloned()
+        .collect();
+    items.retain(|item| {
+        item.is_promotion() || item.user().is_none_or(|user| !gained.contains(user))
+    });
+
+    keeps_an_owner(affiliations, &items)?;
+    fits_lists(affiliations, &items, env)?;
+    Ok(items)
 }
 
 /// The occupants who get another role or visibility by a new configuration, with their roles in

@@ -10,6 +10,7 @@ use jid::BareJid;
 
 use super::Room;
 use super::admin::Item;
+use super::affiliation_lists::AffiliationLists;
 use super::affiliations::{Affiliation, Role};
 use super::errors::{lists_full, no_occupant, owners_only};
 use super::nick_index::comparable;
@@ -121,7 +122,7 @@ impl Room {
 
         if new == Affiliation::None
             && self.is_granted(target)
-            && !self.affiliations.contains_key(target)
+            && !self.affiliations.contains(target)
         {
             let text = "This user is a member through a shared group. Ban the user, or ask an administrator of the server.";
             return Err(Condition::NotAllowed.text(text));
@@ -147,61 +148,63 @@ impl Room {
 
         Ok(())
     }
+}
 
-    /// A room keeps at least one owner (§10.4).
-    pub(super) fn keeps_an_owner(&self, items: &[Item]) -> Result<(), StanzaError> {
-        let owners = self
-            .affiliations
-            .iter()
-            .filter(|(_, entry)| entry.affiliation == Affiliation::Owner);
-        let before: BTreeSet<_> = owners.map(|(user, _)| user).collect();
+/// A room keeps at least one owner (§10.4).
+pub(super) fn keeps_an_owner(
+    affiliations: &AffiliationLists,
+    items: &[Item],
+) -> Result<(), StanzaError> {
+    let before: BTreeSet<_> = affiliations.users_with(Affiliation::Owner).collect();
 
-        let mut after = before.clone();
-        for item in items {
-            match item {
-                Item::Affiliation {
-                    user,
-                    affiliation: Affiliation::Owner,
-                    ..
-                } => after.insert(user),
-                Item::Affiliation { user, .. } => after.remove(user),
-                Item::Role { .. } => false,
-            };
-        }
-
-        // A room can lack an owner already, for example if a shared group or the API has created
-        // it. Its changes must still pass.
-        if after.is_empty() && !before.is_empty() {
-            return Err(Condition::Conflict.text("A room needs at least one owner."));
-        }
-        Ok(())
-    }
-
-    /// Checks that the affiliations which these items add fit into `limits.room_affiliations_max`.
-    pub(super) fn fits(&self, items: &[Item], env: &Env<'_>) -> Result<(), StanzaError> {
-        let new = |item: &&Item| match item {
+    let mut after = before.clone();
+    for item in items {
+        match item {
             Item::Affiliation {
-                user, affiliation, ..
-            } => {
-                *affiliation != Affiliation::None
-                    && self
-                        .affiliations
-                        .get(user)
-                        .is_none_or(|entry| entry.self_registered)
-            }
+                user,
+                affiliation: Affiliation::Owner,
+                ..
+            } => after.insert(user),
+            Item::Affiliation { user, .. } => after.remove(user),
             Item::Role { .. } => false,
         };
-
-        // Users who have registered themselves do not count here. They have their own limit
-        // (`fits_registration`). `granted_len` counts all entries of the room's own lists except
-        // those. It has nothing to do with shared groups.
-        let count = self.granted_len() + items.iter().filter(new).count();
-        if count > env.options.limits.room_affiliations_max && items.iter().any(|item| new(&item)) {
-            return Err(lists_full());
-        }
-
-        Ok(())
     }
+
+    // A room can lack an owner already, for example if a shared group or the API has created
+    // it. Its changes must still pass.
+    if after.is_empty() && !before.is_empty() {
+        return Err(Condition::Conflict.text("A room needs at least one owner."));
+    }
+    Ok(())
+}
+
+/// Checks that the affiliations which these items add fit into `limits.room_affiliations_max`.
+pub(super) fn fits_lists(
+    affiliations: &AffiliationLists,
+    items: &[Item],
+    env: &Env<'_>,
+) -> Result<(), StanzaError> {
+    let new = |item: &&Item| match item {
+        Item::Affiliation {
+            user, affiliation, ..
+        } => {
+            *affiliation != Affiliation::None
+                && affiliations
+                    .get(user)
+                    .is_none_or(|entry| entry.self_registered)
+        }
+        Item::Role { .. } => false,
+    };
+
+    // Users who have registered themselves do not count here. They have their own limit
+    // (`fits_registration`).
+    let counted = affiliations.len() - affiliations.self_registered().count();
+    let count = counted + items.iter().filter(new).count();
+    if count > env.options.limits.room_affiliations_max && items.iter().any(|item| new(&item)) {
+        return Err(lists_full());
+    }
+
+    Ok(())
 }
 
 fn admins_only() -> StanzaError {

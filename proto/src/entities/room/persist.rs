@@ -221,9 +221,8 @@ impl Room {
             persistent: true,
             ..Config::default()
         };
-        for entry in self.affiliations.values_mut() {
-            *entry = Entry::default();
-        }
+        let without_rights = |user: &BareJid| (user.clone(), Entry::default());
+        self.affiliations = self.affiliations.users().map(without_rights).collect();
     }
 
     /// Whether an administrator of the service asks to destroy the room.
@@ -495,7 +494,7 @@ impl Room {
         writes.extend(env.options.name_check(&self.address, env.date));
         writes.extend(
             self.affiliations
-                .keys()
+                .users()
                 .map(|user| MEMBERSHIPS.remove(user, &self.address)),
         );
 
@@ -518,7 +517,7 @@ impl Room {
         if let Some(id) = subject.and_then(|it| id_of_copy(&self.address, it)) {
             rights.add(&identity, Right::Subject(id));
         }
-        for (user, entry) in &self.affiliations {
+        for (user, entry) in self.affiliations.iter() {
             rights.add(&identity, Right::Affiliation(user, entry.affiliation));
         }
         for (user, text) in self.features.grants() {

@@ -160,8 +160,11 @@ impl Room {
     /// is its first owner.
     /// It counts for nobody if one of the creator's clients in the room has administrative rights.
     pub(super) fn count_for_creator(&mut self, step: &mut Step<'_, Self>) {
-        let is_owner = |user: &&BareJid| self.affiliations[*user].affiliation == Affiliation::Owner;
-        let creator = self.affiliations.keys().find(is_owner).cloned();
+        let creator = self
+            .affiliations
+            .users_with(Affiliation::Owner)
+            .next()
+            .cloned();
         let creator = creator.filter(|creator| {
             let mut clients = self
                 .occupants

@@ -10,6 +10,7 @@ use jid::BareJid;
 
 use super::Room;
 use super::admin::Item;
+use super::affiliation_lists::AffiliationLists;
 use super::affiliations::Affiliation;
 use super::config::Config;
 use super::errors::{lists_full, malformed};
@@ -34,12 +35,7 @@ impl Room {
         step: &mut Step<'_, Self>,
     ) {
         let query = el("query", ns::REGISTER);
-        let nick = self
-            .affiliations
-            .get(&user.account)
-            .and_then(|entry| entry.nick.as_ref());
-
-        if let Some(nick) = nick {
+        if let Some(nick) = self.affiliations.nick_of(user) {
             let username = el("username", ns::REGISTER).text_of(nick);
             let query = query.child(el("registered", ns::REGISTER)).child(username);
             return step.route(iq.result(Some(&query)));
@@ -141,32 +137,6 @@ impl Room {
         Ok(change(listed.max(Affiliation::Member), nick))
     }
 
-    /// The items that end self-registered memberships if the new configuration restricts the room.
-    /// `granted` has the other changes of the same request, and the users in it are left out.
-    pub(super) fn revocations(&self, new: &Config, granted: &[Item]) -> Vec<Item> {
-        let granted: BTreeSet<_> = granted.iter().filter_map(Item::user).collect();
-        let revoked = self
-            .self_registered()
-            .filter(|user| new.is_restricted() && !granted.contains(user));
-
-        let item = |user: &BareJid| Item::Affiliation {
-            user: user.clone(),
-            affiliation: Affiliation::None,
-            nick: None,
-            reason: None,
-            self_registered: false,
-        };
-        revoked.map(item).collect()
-    }
-
-    /// The users who became members by registration.
-    pub(super) fn self_registered(&self) -> impl Iterator<Item = &BareJid> {
-        self.affiliations
-            .iter()
-            .filter(|(_, entry)| entry.self_registered)
-            .map(|(user, _)| user)
-    }
-
     /// Members can register. Others can only register if they could enter and speak anyway, so that
     /// membership gives them nothing else. They cannot fill the lists of the room, which
     /// administrators need.
@@ -180,10 +150,46 @@ impl Room {
                 Err(Condition::NotAuthorized.text("Enter this room with its password first."))
             }
             Affiliation::None if self.config.is_restricted() => Err(not_a_member()),
-            Affiliation::None if !self.fits_registration(user, env) => Err(lists_full()),
+            Affiliation::None if !fits_registration(&self.affiliations, user, env) => {
+                Err(lists_full())
+            }
             _ => Ok(()),
         }
     }
+}
+
+/// Whether one more stranger can register. Strangers may use half of `room_affiliations_max`,
+/// and one origin a quarter of that half.
+fn fits_registration(affiliations: &AffiliationLists, user: &BareJid, env: &Env<'_>) -> bool {
+    let origin = env.options.quota_key(user);
+    let max = env.options.limits.room_affiliations_max / 2;
+    let related = affiliations
+        .self_registered()
+        .filter(|other| env.options.quota_key(other) == origin);
+
+    affiliations.self_registered().count() < max && related.count() < max.div_ceil(4)
+}
+
+/// The items that end self-registered memberships if the new configuration restricts the room.
+/// `granted` has the other changes of the same request, and the users in it are left out.
+pub(super) fn revocations(
+    affiliations: &AffiliationLists,
+    new: &Config,
+    granted: &[Item],
+) -> Vec<Item> {
+    let granted: BTreeSet<_> = granted.iter().filter_map(Item::user).collect();
+    let revoked = affiliations
+        .self_registered()
+        .filter(|user| new.is_restricted() && !granted.contains(user));
+
+    let item = |user: &BareJid| Item::Affiliation {
+        user: user.clone(),
+        affiliation: Affiliation::None,
+        nick: None,
+        reason: None,
+        self_registered: false,
+    };
+    revoked.map(item).collect()
 }
 
 fn not_a_member() -> StanzaError {

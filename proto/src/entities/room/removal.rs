@@ -90,7 +90,10 @@ impl Room {
     /// The references to this room, each with its reason: those of features, and the affiliations
     /// if the room is temporary.
     pub(crate) fn references(&self) -> impl Iterator<Item = (BareJid, String)> {
-        let users = self.affiliations.keys().filter(|_| !self.config.persistent);
+        let users = self
+            .affiliations
+            .users()
+            .filter(|_| !self.config.persistent);
         users
             .map(|user| (user.clone(), references::AFFILIATION.to_owned()))
             .chain(self.features.references())
@@ -106,7 +109,7 @@ impl Room {
         };
         let all = |exists| {
             self.affiliations
-                .keys()
+                .users()
                 .map(move |user| write(user, exists))
         };
 

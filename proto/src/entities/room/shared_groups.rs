@@ -90,15 +90,11 @@ impl Room {
     /// The affiliation under which the lists of the room show a user.
     /// A ban of the user's whole domain cancels a membership through a group.
     pub(super) fn listed_affiliation(&self, user: &BareJid) -> Affiliation {
-        let is_banned = || {
-            self.affiliations
-                .get(&user.to_domain())
-                .is_some_and(|it| it.affiliation == Affiliation::Outcast)
-        };
-
         match self.affiliations.get(user) {
             Some(entry) => entry.affiliation,
-            None if self.is_granted(user) && !is_banned() => Affiliation::Member,
+            None if self.is_granted(user) && !self.affiliations.bans_domain_of(user) => {
+                Affiliation::Member
+            }
             None => Affiliation::None,
         }
     }
@@ -106,7 +102,7 @@ impl Room {
     /// The users who are members only through groups, up to `limits.room_affiliations_max`.
     pub(super) fn granted_members(&self) -> BTreeSet<&BareJid> {
         let is_listed = |user: &&BareJid| {
-            !self.affiliations.contains_key(*user)
+            !self.affiliations.contains(*user)
                 && self.listed_affiliation(user) == Affiliation::Member
         };
 
@@ -158,7 +154,7 @@ impl Room {
 
         let all = self
             .affiliations
-            .keys()
+            .users()
             .chain(self.granted.lists.iter().flat_map(MemberList::addresses));
         all.filter(|user| {
             is_local(user, env.options) && self.listed_affiliation(user) >= Affiliation::Member
@@ -283,7 +279,7 @@ impl Room {
         let change = |user: BareJid| {
             let was_granted = old.iter().any(|list| list.member(&user).is_some());
             let is_changed =
-                was_granted != self.is_granted(&user) && !self.affiliations.contains_key(&user);
+                was_granted != self.is_granted(&user) && !self.affiliations.contains(&user);
             let before = if was_granted {
                 Affiliation::Member
             } else {
@@ -310,6 +306,7 @@ impl Room {
                 .is_none()
         };
         let ended: Vec<_> = self
+            .affiliations
             .self_registered()
             .filter(|user| !self.is_granted(user) && is_active(user))
             .cloned()

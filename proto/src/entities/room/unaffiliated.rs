@@ -110,21 +110,4 @@ impl Room {
             .saturating_sub(ADDRESS_BYTES_MAX);
         excess == 0 || excess < ADDRESS_BYTES_MAX / RESERVE_DIVISOR && !self.is_stranger(user, env)
     }
-
-    /// Whether one more stranger can register. Strangers may use half of `room_affiliations_max`,
-    /// and one origin a quarter of that half.
-    pub(super) fn fits_registration(&self, user: &BareJid, env: &Env<'_>) -> bool {
-        let origin = env.options.quota_key(user);
-        let max = env.options.limits.room_affiliations_max / 2;
-        let related = self
-            .self_registered()
-            .filter(|other| env.options.quota_key(other) == origin);
-
-        self.self_registered().count() < max && related.count() < max.div_ceil(4)
-    }
-
-    /// The number of affiliations that count against `room_affiliations_max`.
-    pub(super) fn granted_len(&self) -> usize {
-        self.affiliations.len() - self.self_registered().count()
-    }
 }

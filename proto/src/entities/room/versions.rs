@@ -7,7 +7,6 @@
 use jid::BareJid;
 use minidom::Element;
 use serde::{Deserialize, Serialize};
-use sha2::{Digest, Sha256};
 
 use super::Room;
 use super::affiliations::Affiliation;
@@ -71,16 +70,7 @@ impl Room {
 
     /// The present version: a hash of the room's affiliations and of the groups that grant it.
     pub(super) fn version(&self) -> String {
-        let own = self.affiliations_hash.get_or_init(|| {
-            let mut hash = Sha256::new();
-            for (user, entry) in &self.affiliations {
-                hash.update(user.as_str());
-                hash.update([0, entry.affiliation as u8]);
-            }
-            hash.finalize().into()
-        });
-
-        let mut lists = own.to_vec();
+        let mut lists = self.affiliations.hash().to_vec();
         lists.extend(
             self.granted
                 .lists
