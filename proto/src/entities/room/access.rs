@@ -9,9 +9,9 @@
 //! except that administrators of the service and the server itself count as owners. A *host
 //! address* is a served domain or service without a local part, so its sender is the server.
 
-use super::Room;
 use super::affiliations::Affiliation;
 use super::occupants::Occupant;
+use super::{Room, Stage};
 use crate::entities::machine::Env;
 use crate::model::authorization::Requester;
 use crate::stanza::{Condition, Facts, Stanza, StanzaError};
@@ -128,7 +128,7 @@ impl Room {
     ///
     /// A new room is still locked (§10.1).
     pub fn is_open_to_all(&self) -> bool {
-        !self.locked
+        self.stage() != Stage::Locked
             && self.is_findable()
             && !self.config.members_only
             && self.config.password.is_none()

@@ -3,9 +3,9 @@
 
 use serde_json::Value;
 
-use super::Room;
 use super::affiliations::{Affiliation, Entry};
 use super::config::{Config, TEXT_BYTES_MAX, too_long};
+use super::{Room, Stage};
 use crate::entities::machine::Step;
 use crate::ns;
 use crate::stanza::{Condition, Stanza};
@@ -19,9 +19,9 @@ impl Room {
     pub(super) fn create_by_admin(&mut self, iq: Stanza, step: &mut Step<'_, Self>) {
         // After a failover, the new owner node runs an unanswered request again. The locked room
         // that the first run created is then no conflict.
-        let is_begun = self.locked && step.is_repeating();
+        let is_begun = self.stage() == Stage::Locked && step.is_repeating();
         // `is_busy`: another request of this room waits for the store.
-        if self.exists && !is_begun || self.writing.is_busy() {
+        if self.exists() && !is_begun || self.writing.is_busy() {
             return step.refuse(&iq, Condition::Conflict.text("This room exists already."));
         }
         let Some(requested) = iq.child("room", ns::INSPECTION) else {
@@ -83,11 +83,6 @@ impl Room {
                 step.route(iq.result(None));
             },
         );
-    }
-
-    /// Whether the room has been created.
-    pub fn exists(&self) -> bool {
-        self.exists
     }
 }
 

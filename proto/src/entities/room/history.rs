@@ -20,7 +20,7 @@ use super::archived::{Entries, remove_author};
 use super::config::{Config, HISTORY_FIELD};
 use super::message::changes_subject;
 use super::settings::Settings;
-use super::{Change, Room};
+use super::{Change, Room, Stage};
 use crate::base::codecs;
 use crate::base::datetime;
 use crate::entities::machine::{Machine, Step, Timestamp};
@@ -330,7 +330,7 @@ impl Room {
             .min(step.options.limits.room_history_max);
 
         let can_change =
-            self.exists && !self.locked && !self.writing.is_damaged && !self.writing.is_busy();
+            self.stage() == Stage::Open && !self.writing.is_damaged && !self.writing.is_busy();
         if history_max != self.config.history_max && can_change {
             // The new length no longer shows the choice, so the setting keeps it. An empty one
             // stands for the default.
@@ -354,7 +354,7 @@ impl Room {
 
     /// Removes the oldest messages of an archive that exceeds a limit.
     pub(super) fn check_archive(&mut self, step: &mut Step<'_, Self>) {
-        if self.exists && self.config.persistent {
+        if self.exists() && self.config.persistent {
             crate::entities::archive::check_limits(self, step);
         }
     }

@@ -24,7 +24,7 @@ use super::history::{HistoryRequest, delay};
 use super::nick_index::comparable;
 use super::occupants::{Occupant, OccupantSession};
 use super::site_repair::end_lost_occupancy;
-use super::{Change, Room};
+use super::{Change, Room, Stage};
 use crate::entities::events::refusals::record_at_room;
 use crate::entities::hooks::RoomEvent;
 use crate::entities::machine::{Env, Machine, Step};
@@ -120,7 +120,7 @@ impl Room {
             None if self.writing.is_busy() && self.excludes(&Requester::of(from), step) => {
                 self.defer_request(stanza, step)
             }
-            None if self.exists || !self.has_domain_quota(step) => {
+            None if self.exists() || !self.has_domain_quota(step) => {
                 self.enter(from, jid, &stanza, step)
             }
             None => {
@@ -128,7 +128,7 @@ impl Room {
                 // The room can exist by the time of the answer.
                 let from = from.clone();
                 self.with_domain_quota(stanza, step, move |room, stanza, step| {
-                    if room.exists {
+                    if room.exists() {
                         room.available(&from, stanza, step)
                     } else {
                         room.enter(&from, jid, &stanza, step)
@@ -184,7 +184,7 @@ impl Room {
             ..Notice::default()
         };
 
-        if !self.exists {
+        if !self.exists() {
             self.create(true, step);
             let granted_by = Some(user.account.clone());
             let owner = Entry {
@@ -359,12 +359,12 @@ impl Room {
     ) -> Result<(), StanzaError> {
         let nick = nickname(jid)?;
         let user = Requester::of(from);
-        if !self.exists {
+        if !self.exists() {
             return self.may_create(&user, x, step);
         }
 
         let affiliation = self.affiliation(&user, step);
-        if self.locked && affiliation < Affiliation::Owner {
+        if self.stage() == Stage::Locked && affiliation < Affiliation::Owner {
             return Err(no_room());
         }
         if affiliation == Affiliation::Outcast {

@@ -10,7 +10,7 @@ use super::broadcast::{Audience, Notice, status, unavailable};
 use super::join::reflected;
 use super::occupants::Occupant;
 use super::pending_broadcasts::OccupantUpdate;
-use super::{Change, Room};
+use super::{Change, Room, Stage};
 use crate::entities::hooks::RoomEvent;
 use crate::entities::machine::{LostAddresses, Machine, Step};
 use crate::ns;
@@ -242,10 +242,14 @@ impl Room {
     /// A temporary room ends with its last occupant (§7.14). So does a new room that is still
     /// locked, because it is not stored yet.
     pub(super) fn destroy_if_empty(&mut self, step: &mut Step<'_, Self>) {
+        let is_temporary = match self.stage() {
+            Stage::Absent => return,
+            Stage::Locked => true,
+            Stage::Open => !self.config.persistent,
+        };
         // The room may become persistent by the change that is being written. `store_then` calls
         // this function again after the write.
-        let may_end = self.exists && self.occupants.is_empty() && !self.writing.is_busy();
-        if may_end && (self.locked || !self.config.persistent) {
+        if is_temporary && self.occupants.is_empty() && !self.writing.is_busy() {
             self.destroyed(step);
         }
     }

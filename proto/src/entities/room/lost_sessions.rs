@@ -215,7 +215,7 @@ impl Room {
             self.set_lost(from, None, step);
         } else if kind == PresenceType::Available
             && step.is_replay()
-            && self.exists
+            && self.exists()
             && self.stores_session(from, step)
             && self.lost_addresses().count() < REPLAYED_MAX
             && let (Some(Ok(occupant)), Some(x)) = (

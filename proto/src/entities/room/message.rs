@@ -16,7 +16,7 @@ use super::broadcast::deliver;
 use super::errors::{malformed, no_occupant, no_room, not_inside};
 use super::join::nickname;
 use super::rules::groups_element;
-use super::{Change, Room, Subject};
+use super::{Change, Room, Stage, Subject};
 use crate::entities::events;
 use crate::entities::hooks::{RoomCx, RoomEvent, RoomFilter, Verdict};
 use crate::entities::machine::{Env, Machine, Step};
@@ -49,12 +49,20 @@ impl Room {
         }
 
         // For all but its owner a locked room does not exist (§17.2).
-        if !self.exists || (self.locked && self.sender(&stanza).is_none()) {
+        let is_found = match self.stage() {
+            Stage::Absent => false,
+            Stage::Locked => self.sender(&stanza).is_some(),
+            Stage::Open => true,
+        };
+        if !is_found {
             return step.refuse(&stanza, no_room());
         }
 
         // A message or invitation by the creator ends the configuration.
-        if self.locked && !self.writing.is_busy() && !stanza.facts.only_chat_state() {
+        if self.stage() == Stage::Locked
+            && !self.writing.is_busy()
+            && !stanza.facts.only_chat_state()
+        {
             self.open_with_defaults(step);
         }
 

@@ -103,9 +103,8 @@ use occupants::{Occupant, Occupants};
 pub struct Room {
     /// The address of the room.
     pub address: BareJid,
-    /// Whether the room has been created.
+    /// With `locked`, the serialised form of the [`Stage`]. Read both through [`Room::stage`].
     exists: bool,
-    /// Whether the creator has still to configure the room (§10.1).
     locked: bool,
     config: Config,
     subject: Subject,
@@ -135,6 +134,17 @@ pub struct Room {
     /// only within a step.
     #[serde(skip)]
     absent_sender: Option<Box<Occupant>>,
+}
+
+/// The stage in the life of a room. A destroyed room is `Absent` again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Stage {
+    /// Nobody has created the room.
+    Absent,
+    /// The creator has still to configure the room, so only its owners find it (§10.1).
+    Locked,
+    /// The room has its first configuration.
+    Open,
 }
 
 /// The subject.
@@ -439,11 +449,24 @@ impl Machine for Room {
 }
 
 impl Room {
+    fn stage(&self) -> Stage {
+        match (self.exists, self.locked) {
+            (false, _) => Stage::Absent,
+            (true, true) => Stage::Locked,
+            (true, false) => Stage::Open,
+        }
+    }
+
+    /// Whether the room has been created.
+    pub fn exists(&self) -> bool {
+        self.stage() != Stage::Absent
+    }
+
     /// Handles a stanza, at once or after an answer of the store.
     fn handle_stanza(&mut self, mut stanza: Stanza, step: &mut Step<'_, Self>) {
         // `is_damaged`: the load found an unreadable stored value. The room's
         // destruction ends that.
-        self.writing.is_damaged &= self.exists;
+        self.writing.is_damaged &= self.exists();
         if self.writing.is_damaged && !self.is_destruction_by_admin(&stanza, step) {
             return step.refuse(&stanza, Condition::InternalServerError);
         }
@@ -465,7 +488,7 @@ impl Room {
 
         // If a temporary room at this address ended with its node, the list of rooms still has it.
         self.unlist_lost_room(step);
-        if !self.exists && self.has_domain_quota(step) {
+        if !self.exists() && self.has_domain_quota(step) {
             // An earlier stanza waits for the quota, and may create the room.
             if self.writing.is_busy() {
                 return self.defer_request(stanza, step);
@@ -481,7 +504,7 @@ impl Room {
 
         // A room that a shared group grants to its members is created on first use.
         self.create_if_granted(&stanza, step);
-        if self.exists {
+        if self.exists() {
             // These do nothing unless the room lacks its secret key, or is empty and
             // has stored sessions.
             self.create_key(step);
@@ -544,7 +567,7 @@ impl Room {
         if (kind, payload) == (IqType::Set, Some((ns::INSPECTION, "room")))
             && step.options.is_host_address(from)
         {
-            return if self.exists {
+            return if self.exists() {
                 self.create_by_admin(iq, step)
             } else {
                 self.with_domain_quota(iq, step, Self::create_by_admin)
@@ -552,7 +575,12 @@ impl Room {
         }
 
         // For everybody except its owner a locked room does not exist (§7.2.10).
-        if !self.exists || (self.locked && self.affiliation(&user, step) < Affiliation::Owner) {
+        let is_found = match self.stage() {
+            Stage::Absent => false,
+            Stage::Locked => self.affiliation(&user, step) >= Affiliation::Owner,
+            Stage::Open => true,
+        };
+        if !is_found {
             return step.refuse(&iq, errors::no_room());
         }
 

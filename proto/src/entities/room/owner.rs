@@ -23,7 +23,7 @@ use super::pending_broadcasts::OccupantUpdate;
 use super::permissions::{fits_lists, keeps_an_owner};
 use super::register::revocations;
 use super::settings::Settings;
-use super::{Change, Room};
+use super::{Change, Room, Stage};
 use crate::entities::hooks::{FeatureChange, RoomEvent, State};
 use crate::entities::machine::{Env, Machine, Step};
 use crate::form::{Field, FieldKind, Form, FormKind};
@@ -102,7 +102,7 @@ impl Room {
         match Form::inside(&query) {
             Ok(Some(form)) => match form.kind {
                 FormKind::Submit => self.configure(iq, &form, user, step),
-                FormKind::Cancel if self.locked => self.destroy(
+                FormKind::Cancel if self.stage() == Stage::Locked => self.destroy(
                     iq,
                     el("destroy", ns::MUC_USER),
                     RemainsScan::default(),
@@ -222,7 +222,7 @@ impl Room {
         step: &mut Step<'_, Self>,
     ) {
         let old = self.config.clone();
-        let was_locked = self.locked;
+        let was_locked = self.stage() == Stage::Locked;
         let was_listed = self.is_listed();
         let old_listing = self.present_listing();
 
@@ -326,7 +326,7 @@ impl Room {
         mut scan: RemainsScan,
         step: &mut Step<'_, Self>,
     ) {
-        if !self.locked && step.options.is_held(&self.address) {
+        if self.stage() != Stage::Locked && step.options.is_held(&self.address) {
             return step.refuse(&iq, Condition::Conflict.text(HELD));
         }
 

@@ -27,7 +27,7 @@ use super::kept_sessions::KeptSessions;
 use super::lost_sessions::LostSessions;
 use super::members::KeptNicks;
 use super::reach::Reach;
-use super::{Room, Subject, restore};
+use super::{Room, Stage, Subject, restore};
 use crate::base::codecs;
 use crate::entities::ended_rights::{EndedRights, Identity, Right};
 use crate::entities::hooks::{FEATURES, State};
@@ -562,7 +562,7 @@ impl Room {
 
     /// Whether the list of rooms lists this temporary room.
     pub(super) fn is_listed(&self) -> bool {
-        self.exists && !self.locked && !self.config.persistent && self.is_findable()
+        self.stage() == Stage::Open && !self.config.persistent && self.is_findable()
     }
 
     /// Removes a temporary room that ended with its node from the list of rooms.

@@ -10,7 +10,7 @@ use super::affiliations::Affiliation;
 use super::config::Config;
 use super::persist::listing_of;
 use super::settings::Settings;
-use super::{Change, Room};
+use super::{Change, Room, Stage};
 use crate::entities::machine::{Env, Machine, Step};
 use crate::form::{Field, Form, invalid_value};
 use crate::model::authorization::Requester;
@@ -110,6 +110,7 @@ impl Settings {
 impl Room {
     /// Creates the room, locked and with the operator's defaults. See [`Reach::initial`].
     pub(super) fn create(&mut self, may_list: bool, step: &mut Step<'_, Self>) {
+        debug_assert_eq!(self.stage(), Stage::Absent, "a room is created only once");
         let config = Config::initial(step.options);
         self.commit(
             Change::Created {
@@ -135,7 +136,7 @@ impl Room {
     /// The field of the configuration form.
     pub(super) fn reach_field(&self) -> Field {
         // An app that creates a hidden room returns this field of the first form as it is.
-        let reach = if self.locked {
+        let reach = if self.stage() == Stage::Locked {
             self.reach().unlisted()
         } else {
             self.reach()

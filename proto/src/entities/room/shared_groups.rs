@@ -329,7 +329,7 @@ impl Room {
     /// Whether a group grants this room, the room does not exist, and a user asks for it or enters
     /// it, or the API writes to it.
     pub(super) fn creates_granted(&self, stanza: &Stanza, env: &Env<'_>) -> bool {
-        if self.exists || self.granted.lists.is_empty() || self.writing.is_busy() {
+        if self.exists() || self.granted.lists.is_empty() || self.writing.is_busy() {
             return false;
         }
 

@@ -12,7 +12,7 @@
 use std::time::Duration;
 
 use super::config::Config;
-use super::{Change, Room};
+use super::{Change, Room, Stage};
 use crate::entities::machine::{Env, Machine, Step};
 
 /// A client that wants to configure its new room requests the form within this
@@ -36,7 +36,7 @@ impl Room {
 
     /// Whether the creator has requested the first form and not submitted it yet.
     pub(super) fn is_being_configured(&self) -> bool {
-        self.locked && self.opens_at.is_none()
+        self.stage() == Stage::Locked && self.opens_at.is_none()
     }
 
     /// Unlocks a room with its present configuration.
@@ -58,7 +58,7 @@ impl Room {
     pub(super) fn offered_config(&self, env: &Env<'_>) -> Config {
         // `must_stay_temporary`: the creator has reached the limit of persistent rooms.
         let is_default = env.options.rooms.persistent && !self.writing.must_stay_temporary();
-        let persistent = self.config.persistent || (self.locked && is_default);
+        let persistent = self.config.persistent || (self.stage() == Stage::Locked && is_default);
         Config {
             persistent,
             ..self.config.clone()
