@@ -51,7 +51,7 @@ impl Archiving for Room {
     }
 
     fn retention_check_running(&mut self) -> &mut bool {
-        self.is_archive_checked()
+        self.writing.is_checking_archive()
     }
 
     fn charge_reading(&mut self, requester: Option<&Jid>, bytes: usize, env: &Env<'_>) {

@@ -330,7 +330,7 @@ impl Room {
             .min(step.options.limits.room_history_max);
 
         let can_change =
-            self.stage() == Stage::Open && !self.writing.is_damaged && !self.writing.is_busy();
+            self.stage() == Stage::Open && !self.findings.is_damaged && !self.writing.is_busy();
         if history_max != self.config.history_max && can_change {
             // The new length no longer shows the choice, so the setting keeps it. An empty one
             // stands for the default.

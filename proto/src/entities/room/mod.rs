@@ -58,6 +58,7 @@ mod rules;
 mod settings;
 mod shared_groups;
 mod site_repair;
+mod store_requests;
 mod stored_names;
 mod unaffiliated;
 mod unlock;
@@ -122,7 +123,9 @@ pub struct Room {
     #[serde(default, with = "crate::wire::Since::<{ crate::wire::NEXT }>")]
     pub steps: u64,
     #[serde(skip)]
-    writing: persist::PendingStoreRequests,
+    writing: store_requests::PendingStoreRequests,
+    #[serde(skip)]
+    findings: persist::Findings,
     /// The state of features that is not replicated.
     #[serde(skip)]
     pub transient: Transient,
@@ -267,7 +270,8 @@ impl Machine for Room {
             invitations: Invitations::default(),
             #[cfg(feature = "next-version")]
             steps: 0,
-            writing: persist::PendingStoreRequests::default(),
+            writing: store_requests::PendingStoreRequests::default(),
+            findings: persist::Findings::default(),
             transient: Transient::default(),
             budget: budget::Budget::default(),
             granted: shared_groups::Granted::default(),
@@ -466,8 +470,8 @@ impl Room {
     fn handle_stanza(&mut self, mut stanza: Stanza, step: &mut Step<'_, Self>) {
         // `is_damaged`: the load found an unreadable stored value. The room's
         // destruction ends that.
-        self.writing.is_damaged &= self.exists();
-        if self.writing.is_damaged && !self.is_destruction_by_admin(&stanza, step) {
+        self.findings.is_damaged &= self.exists();
+        if self.findings.is_damaged && !self.is_destruction_by_admin(&stanza, step) {
             return step.refuse(&stanza, Condition::InternalServerError);
         }
 
@@ -633,12 +637,14 @@ impl Room {
         use std::mem::take;
         let budget = self.budget.take_if_recovered(now)?;
         let writing = take(&mut self.writing);
+        let findings = take(&mut self.findings);
         let transient = take(&mut self.transient);
         let granted = take(&mut self.granted);
 
         Some(move |room: &mut Self| {
             room.budget = budget;
             room.writing = writing;
+            room.findings = findings;
             room.transient = transient;
             room.granted = granted;
         })

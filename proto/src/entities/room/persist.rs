@@ -13,8 +13,6 @@
 //!
 //! `step.store` is a write that can fail. `step.persist` repeats a write until the store has it.
 
-use std::collections::VecDeque;
-
 use jid::BareJid;
 use serde::{Deserialize, Serialize};
 
@@ -31,7 +29,7 @@ use super::{Room, Stage, Subject, restore};
 use crate::base::codecs;
 use crate::entities::ended_rights::{EndedRights, Identity, Right};
 use crate::entities::hooks::{FEATURES, State};
-use crate::entities::machine::{Env, Step, Suspension, Timestamp, answers};
+use crate::entities::machine::{Env, Step, Timestamp, answers};
 use crate::model::archive::{HISTORY, Remains, id_of_copy};
 use crate::model::authorization::Requester;
 use crate::model::events::journal::JOURNAL_HEADS;
@@ -59,9 +57,6 @@ crate::store::table! {
     owner: Room, removal: Keep, moved: Yes, readers: None, damaged: Fail
 }
 
-/// The number of requests that can wait for the store at a time. Further requests are refused with
-/// a request to try again later.
-const WAITING_MAX: usize = 64;
 /// Characters of a text in the list of rooms.
 const LISTED_CHARS_MAX: usize = 300;
 
@@ -92,26 +87,14 @@ impl StoredRoom {
     }
 }
 
-/// Pending requests to the store. They are not part of the state and end with the process.
+/// Facts that this node has learnt from the store. They are not replicated.
 #[derive(Clone, Debug, Default)]
-pub(super) struct PendingStoreRequests {
-    /// The number of open queries and writes.
-    pending: usize,
-    /// A change of configuration or affiliations is being written. The next change waits, so that
-    /// it is checked against the result.
-    busy: bool,
-    waiting: VecDeque<(Stanza, Suspension)>,
-    /// Subject or invitations changed after the document was written.
-    stale: bool,
-    /// The document is being written with a newer subject or newer invitations.
-    refreshing: bool,
+pub(super) struct Findings {
     /// The list of rooms still lists a temporary room that ended with its node.
     has_stale_listing: bool,
     /// The creator has too many persistent rooms, so this one does not become
     /// persistent by default.
-    stays_temporary: bool,
-    /// A check of the archive's limits is in progress.
-    checking: bool,
+    pub(super) stays_temporary: bool,
     /// A stored value is damaged, so the room only accepts its destruction by an administrator.
     pub(super) is_damaged: bool,
 }
@@ -129,29 +112,6 @@ pub(super) fn listing_of(config: &Config, reach: Reach) -> Listing {
         lang: short(&config.lang),
         is_open: !config.members_only && config.password.is_none(),
         is_anonymous: config.whois == Whois::Moderators,
-    }
-}
-
-impl PendingStoreRequests {
-    pub(super) fn is_done(&self) -> bool {
-        self.pending == 0 && self.waiting.is_empty()
-    }
-
-    /// Forgets the pending requests before a new owner node repeats them. Its replica can be a
-    /// clone of a room that waited for the store, and those answers never arrive here.
-    pub(super) fn forget_requests(&mut self) {
-        self.pending = 0;
-        self.busy = false;
-        self.refreshing = false;
-        self.waiting.clear();
-    }
-
-    pub(super) fn is_busy(&self) -> bool {
-        self.busy
-    }
-
-    pub(super) fn must_stay_temporary(&self) -> bool {
-        self.stays_temporary
     }
 }
 
@@ -181,7 +141,7 @@ impl Room {
         let owner = self.address.as_str();
         let Some(document) = ROOM.decode(owner, document).transpose() else {
             // A listing without a document belongs to a temporary room that ended with its node.
-            self.writing.has_stale_listing = listing.into_document()?.is_some();
+            self.findings.has_stale_listing = listing.into_document()?.is_some();
             return Ok(());
         };
 
@@ -215,7 +175,7 @@ impl Room {
     /// members-only without members, which keeps it closed on a backup node.
     pub(super) fn close_damaged(&mut self) {
         self.exists = true;
-        self.writing.is_damaged = true;
+        self.findings.is_damaged = true;
         self.config = Config {
             members_only: true,
             persistent: true,
@@ -255,14 +215,12 @@ impl Room {
             return then(self, &request, step);
         }
 
-        self.writing.busy = true;
-        self.writing.pending += 1;
+        self.writing.begin_change();
         let running = step.running(&request);
 
         let written =
             move |room: &mut Self, reply: Result<(), StanzaError>, step: &mut Step<'_, Self>| {
-                room.writing.pending = room.writing.pending.saturating_sub(1);
-                room.writing.busy = false;
+                room.writing.end_change();
 
                 let before = step.out.effects.len();
                 match reply {
@@ -271,10 +229,7 @@ impl Room {
                 }
                 traced(request.trace, &mut step.out.effects[before..]);
 
-                // Does what had to wait while the room was busy.
-                room.write_stale(step);
-                room.handle_waiting(step);
-                room.destroy_if_empty(step);
+                room.catch_up(step);
             };
 
         step.serve(running, |step| step.store(writes, written));
@@ -290,23 +245,19 @@ impl Room {
     ) where
         F: FnOnce(&mut Self, Result<T, StoreError>, Stanza, &mut Step<'_, Self>) + Send + 'static,
     {
-        self.writing.busy = true;
-        self.writing.pending += 1;
+        self.writing.begin_change();
         let running = step.running(&request);
 
         let answered =
             move |room: &mut Self, reply: Result<T, StoreError>, step: &mut Step<'_, Self>| {
-                room.writing.pending = room.writing.pending.saturating_sub(1);
-                room.writing.busy = false;
+                room.writing.end_change();
 
                 let trace = request.trace;
                 let before = step.out.effects.len();
                 then(room, reply, request, step);
                 traced(trace, &mut step.out.effects[before..]);
 
-                room.write_stale(step);
-                room.handle_waiting(step);
-                room.destroy_if_empty(step);
+                room.catch_up(step);
             };
 
         step.serve(running, |step| step.query(query, answered));
@@ -321,90 +272,68 @@ impl Room {
     ) where
         F: FnOnce(&mut Self, Result<u64, StoreError>, &mut Step<'_, Self>) + Send + 'static,
     {
-        self.writing.pending += 1;
+        self.writing.begin();
         step.query(query, |room, reply, step| {
-            room.writing.pending = room.writing.pending.saturating_sub(1);
+            room.writing.end();
             then(room, reply, step);
         });
-    }
-
-    /// Sets whether the room stays temporary although new rooms are persistent by default.
-    pub(super) fn stays_temporary(&mut self, stays: bool) {
-        self.writing.stays_temporary = stays;
-    }
-
-    /// Whether a check of the archive's limits is in progress.
-    pub(crate) fn is_archive_checked(&mut self) -> &mut bool {
-        &mut self.writing.checking
     }
 
     /// Holds a request until the current change is stored.
     /// The room then handles it again from the start, with all checks.
     pub(super) fn defer_request(&mut self, request: Stanza, step: &mut Step<'_, Self>) {
-        // Users who are neither members nor administrators can fill only half of the queue.
         let is_stranger = request
             .from
             .as_ref()
             .is_none_or(|from| self.is_stranger(&Requester::of(from), step));
-        let waiting_max = if is_stranger {
-            WAITING_MAX / 2
-        } else {
-            WAITING_MAX
-        };
-        if self.writing.waiting.len() >= waiting_max {
+        if !self.writing.has_space(is_stranger) {
             return step.refuse(&request, Condition::ResourceConstraint);
         }
 
         step.serve(step.running(&request), |step| {
             // The request is replicated, so that it survives a failover while it waits.
             step.keep_request();
-            self.writing.waiting.push_back((request, step.suspend()));
+            self.writing.defer(request, step.suspend());
         });
     }
 
     /// Writes a new subject or new invitations. If another change is being written,
     /// this write follows it.
     pub(super) fn persist_document(&mut self, step: &mut Step<'_, Self>) {
-        self.writing.stale = self.config.persistent;
+        self.writing.set_stale(self.config.persistent);
         self.write_stale(step);
     }
 
     /// Writes a new subject without waiting for the write of an earlier one, so that a new owner
     /// can repeat the write. While the room is busy, the write still waits.
     pub(super) fn persist_subject(&mut self, step: &mut Step<'_, Self>) {
-        self.writing.refreshing = false;
+        self.writing.overtake_refresh();
         self.persist_document(step);
     }
 
     /// Writes the room's document if the subject or the invitations are newer than the stored ones,
     /// unless another write is in progress.
     fn write_stale(&mut self, step: &mut Step<'_, Self>) {
-        let is_writing = self.writing.busy || self.writing.refreshing;
-        if !self.writing.stale || is_writing || !self.config.persistent {
+        if !self.config.persistent || !self.writing.begin_refresh() {
             return;
         }
 
-        self.writing.stale = false;
-        self.writing.refreshing = true;
-        self.writing.pending += 1;
-
         let document = self.document(&self.config);
         step.persist_then(vec![document], |room, step| {
-            room.writing.pending = room.writing.pending.saturating_sub(1);
-            room.writing.refreshing = false;
+            room.writing.end_refresh();
             // Many changes in a short time, such as invitations, lead to two writes.
             room.write_stale(step);
         });
     }
 
-    /// Handles the deferred requests in order, until one of them has to wait for the store.
-    fn handle_waiting(&mut self, step: &mut Step<'_, Self>) {
-        while !self.writing.busy {
-            let Some((request, suspension)) = self.writing.waiting.pop_front() else {
-                return;
-            };
+    /// Does the work that had to wait while the room was busy. The deferred requests run in order,
+    /// until one of them has to wait for the store.
+    fn catch_up(&mut self, step: &mut Step<'_, Self>) {
+        self.write_stale(step);
+        while let Some((request, suspension)) = self.writing.next_deferred() {
             step.resume(suspension, |step| self.handle_stanza(request, step));
         }
+        self.destroy_if_empty(step);
     }
 
     /// The write of the room's document with this configuration.
@@ -552,7 +481,7 @@ impl Room {
 
     /// Adds a temporary room to the list of rooms, or removes it: it is listed while it
     /// is public and unlocked.
-    pub(super) fn relist(&mut self, was_listed: bool, step: &mut Step<'_, Self>) {
+    pub(super) fn relist(&self, was_listed: bool, step: &mut Step<'_, Self>) {
         match (was_listed, self.is_listed()) {
             (_, true) => step.persist(vec![self.listing(&self.config)]),
             (true, false) => step.persist(vec![self.unlisting()]),
@@ -567,7 +496,7 @@ impl Room {
 
     /// Removes a temporary room that ended with its node from the list of rooms.
     pub(super) fn unlist_lost_room(&mut self, step: &mut Step<'_, Self>) {
-        if std::mem::take(&mut self.writing.has_stale_listing) {
+        if std::mem::take(&mut self.findings.has_stale_listing) {
             step.persist(vec![self.unlisting()]);
         }
     }

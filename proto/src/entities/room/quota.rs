@@ -151,7 +151,7 @@ impl Room {
             step,
             |room, reply, step| {
                 // If the store fails, the room counts as within the limit.
-                room.stays_temporary(reply.is_ok_and(|count| is_used_up(count, step)));
+                room.findings.stays_temporary = reply.is_ok_and(|count| is_used_up(count, step));
             },
         );
     }

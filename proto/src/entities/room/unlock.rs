@@ -56,8 +56,7 @@ impl Room {
     /// The configuration that the form shows and changes. A locked room is not stored. So it is not
     /// persistent before it is unlocked, also if the operator's default is a persistent room.
     pub(super) fn offered_config(&self, env: &Env<'_>) -> Config {
-        // `must_stay_temporary`: the creator has reached the limit of persistent rooms.
-        let is_default = env.options.rooms.persistent && !self.writing.must_stay_temporary();
+        let is_default = env.options.rooms.persistent && !self.findings.stays_temporary;
         let persistent = self.config.persistent || (self.stage() == Stage::Locked && is_default);
         Config {
             persistent,
