@@ -142,7 +142,7 @@ fn room_metadata(cx: &mut RoomCx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, Stanz
 
 fn room_search(cx: &mut RoomCx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
     cx.room.may_read(iq, cx.step)?;
-    cx.room.may_search(iq, cx.step)?;
+    cx.room.budget.may_search(iq, cx.step)?;
     ArchiveQuery::parse(iq, cx.room, cx.step)?.run(cx.room, cx.step);
     Ok(IqAnswer::Deferred)
 }

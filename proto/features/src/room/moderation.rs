@@ -90,7 +90,7 @@ fn moderate(cx: &mut RoomCx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaErro
         occupant_id: occupant_id::of(cx.room, &user),
         reason,
     };
-    cx.room.may_search(iq, cx.step)?;
+    cx.room.budget.may_search(iq, cx.step)?;
     let iq = iq.clone();
     let until = cx.room.newest_message_id();
     room_search::find(

@@ -19,6 +19,7 @@ use minidom::Element;
 use super::affiliation_lists::AffiliationLists;
 use super::affiliations::{Affiliation, Entry, Role};
 use super::broadcast::{Audience, Notice};
+use super::budget::changed_by;
 use super::config::Whois;
 use super::errors::{malformed, no_occupant};
 use super::occupants::Occupant;
@@ -278,7 +279,7 @@ impl Room {
             keeps_an_owner(&self.affiliations, &items)?;
             fits_lists(&self.affiliations, &items, step)?;
             // The rate limit applies to the broadcasts that the items cause.
-            self.charge_changes(self.changed_by(&items), user, step)?;
+            self.charge_changes(changed_by(&self.occupants, &items), user, step)?;
             Ok(items)
         });
 

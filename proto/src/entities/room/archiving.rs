@@ -55,10 +55,11 @@ impl Archiving for Room {
     }
 
     fn charge_reading(&mut self, requester: Option<&Jid>, bytes: usize, env: &Env<'_>) {
-        self.charge_reading(requester, reading_points(bytes), env);
+        self.budget
+            .charge_reading(requester, reading_points(bytes), env);
     }
 
     fn long_search(&mut self, requester: Option<&Jid>, env: &Env<'_>) -> Option<&mut LongSearch> {
-        self.long_search(requester, env)
+        self.budget.long_search(requester, env)
     }
 }

@@ -17,6 +17,7 @@ use jid::{BareJid, FullJid, Jid};
 use super::Room;
 use super::admin::Item;
 use super::affiliations::{Affiliation, Role};
+use super::occupants::Occupants;
 use super::versions::CHANGES_MAX;
 use crate::base::token_bucket::{Rate, TokenBucket};
 use crate::entities::archive::LongSearch;
@@ -70,7 +71,7 @@ fn users_max(env: &Env<'_>) -> usize {
 
 /// The remaining budgets. They are not replicated, so a new owner starts with full budgets.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Budget {
+pub struct Budget {
     /// By user, or by origin while the table is half full.
     users: BTreeMap<String, UserBudget>,
     members: GroupBudget,
@@ -78,7 +79,7 @@ pub(super) struct Budget {
     /// The time of the last charge.
     charged: Duration,
     /// An empty room stays in memory until this time, so that it remembers wrong passwords.
-    pub(super) guessed_until: Option<ClusterTime>,
+    guessed_until: Option<ClusterTime>,
 }
 
 /// The remaining budgets that a group of users has in common.
@@ -103,23 +104,6 @@ struct UserBudget {
     group_guesses: TokenBucket,
     logged: TokenBucket,
     search: LongSearch,
-}
-
-impl Budget {
-    /// Takes the common budgets out of a room that is about to be compressed while it is
-    /// quiet. Returns `None` if the budget of any user is not full again, because dropping it
-    /// would forgive a debt.
-    pub(super) fn take_if_recovered(&mut self, now: ClusterTime) -> Option<Self> {
-        let is_recovered = self
-            .users
-            .values()
-            .all(|user| user.is_recovered(Duration::from_millis(now.0)));
-
-        is_recovered.then(|| Self {
-            users: BTreeMap::new(),
-            ..std::mem::take(self)
-        })
-    }
 }
 
 impl UserBudget {
@@ -195,22 +179,175 @@ impl Budget {
         is_known.then(|| self.users.entry(key.to_owned()).or_default())
     }
 
-    /// Reports that a user has exceeded a budget. Each user is logged at most once a minute.
-    fn excess(
+    /// Reports that a user has exceeded `limit`, and returns the error for that user. Each user is
+    /// logged at most once a minute.
+    fn refuse(
         &mut self,
         account: BareJid,
         limit: &'static str,
-        env: &Env<'_>,
-    ) -> Option<BudgetExcess> {
-        let now = Duration::from_millis(env.now.0);
-        let share = self.of_user(&account, env);
+        text: impl Into<String>,
+        step: &mut Step<'_, Room>,
+    ) -> StanzaError {
+        let now = Duration::from_millis(step.now.0);
+        let share = self.of_user(&account, step);
         let is_logged = share.is_some_and(|share| share.logged.take(1, &LOGGED, now));
-
-        Some(BudgetExcess {
+        step.out.budget_excess = Some(BudgetExcess {
             account,
             limit,
             is_refused: true,
             is_logged,
+        });
+
+        Condition::ResourceConstraint
+            .text(text)
+            .of_type(ErrorType::Wait)
+    }
+
+    /// Takes one of the user's free presences, if one is left.
+    fn take_free_presence(&mut self, user: &BareJid, env: &Env<'_>) -> bool {
+        self.of_sender(user, env)
+            .is_some_and(|(share, at)| share.presences.take(1, &PRESENCES_FREE, at))
+    }
+
+    /// Charges an attempt to enter with a password, if the password is wrong.
+    ///
+    /// # Errors
+    /// `resource-constraint`: too many attempts have failed. A right password is refused too, or
+    /// the answer would reveal it.
+    pub(super) fn charge_password(
+        &mut self,
+        user: &BareJid,
+        is_guest: bool,
+        is_wrong: bool,
+        step: &mut Step<'_, Room>,
+    ) -> Result<(), StanzaError> {
+        let now = Duration::from_millis(step.now.0);
+        let passes = |bucket: &mut TokenBucket, rate| {
+            if is_wrong {
+                bucket.take(1, rate, now)
+            } else {
+                bucket.wait_time(1, rate, now).is_zero()
+            }
+        };
+        // Guests can invent addresses, so all local guests share the budget with the empty name.
+        // Guests of another server count with that server's other users.
+        let group = if is_guest && !step.options.is_foreign(user) {
+            ""
+        } else {
+            step.options.quota_key(user)
+        };
+
+        if is_wrong {
+            self.guessed_until = Some(step.now.after(MINUTE));
+        }
+
+        if self
+            .of_user(user, step)
+            .is_some_and(|share| passes(&mut share.guesses, &WRONG_PASSWORDS))
+            && self
+                .named(group, step)
+                .is_some_and(|share| passes(&mut share.group_guesses, &WRONG_PASSWORDS_OF_GROUP))
+        {
+            return Ok(());
+        }
+
+        let text = "Too many wrong passwords were entered for this room. Please wait a minute.";
+        Err(self.refuse(user.clone(), "room_passwords", text, step))
+    }
+
+    /// Charges a request for voice to the user's free presences. The common budget does not pay,
+    /// because it would permit thousands of requests in a small room.
+    ///
+    /// # Errors
+    /// `resource-constraint`: the user has asked, or changed its presence, too often.
+    pub(super) fn charge_voice_request(
+        &mut self,
+        user: &BareJid,
+        step: &mut Step<'_, Room>,
+    ) -> Result<(), StanzaError> {
+        if self.take_free_presence(user, step) {
+            return Ok(());
+        }
+
+        let text = "You cannot ask for voice now. Please wait a minute.";
+        Err(self.refuse(user.clone(), PRESENCES_LIMIT, text, step))
+    }
+
+    /// Checks whether a user can search the room's history now.
+    ///
+    /// # Errors
+    /// `resource-constraint`: earlier searches have read too much.
+    ///
+    /// This takes nothing from the budget. `charge_reading` does that after the search has read.
+    pub fn may_search(
+        &mut self,
+        iq: &Stanza,
+        step: &mut Step<'_, Room>,
+    ) -> Result<(), StanzaError> {
+        let Some(from) = &iq.from else { return Ok(()) };
+        let now = Duration::from_millis(step.now.0);
+        let rate = reading(step);
+
+        let share = self.of_user(&from.to_bare(), step);
+        if share.is_some_and(|share| share.reading.wait_time(1, &rate, now).is_zero()) {
+            return Ok(());
+        }
+
+        let text = "You have searched this room too often. Please wait a minute.";
+        Err(self.refuse(from.to_bare(), "work_per_minute_max", text, step))
+    }
+
+    /// Charges the user for a part of the history that was read.
+    pub fn charge_reading(&mut self, requester: Option<&Jid>, points: u64, env: &Env<'_>) {
+        let now = Duration::from_millis(env.now.0);
+        if let Some(share) = requester.and_then(|requester| self.of_user(&requester.to_bare(), env))
+        {
+            share.reading.charge(points, &reading(env), now);
+        }
+    }
+
+    /// Whether a running search may read one more page. A user who has exhausted the budget can
+    /// finish one search.
+    pub fn may_read_on(&mut self, requester: &Jid, search: &Arc<()>, env: &Env<'_>) -> bool {
+        let now = Duration::from_millis(env.now.0);
+        let share = self.of_user(&requester.to_bare(), env);
+        share.is_some_and(|it| {
+            it.reading.wait_time(1, &reading(env), now).is_zero() || it.search.admits(search)
+        })
+    }
+
+    /// The long search of a user in this room's history.
+    pub fn long_search(
+        &mut self,
+        requester: Option<&Jid>,
+        env: &Env<'_>,
+    ) -> Option<&mut LongSearch> {
+        let share = self.of_user(&requester?.to_bare(), env)?;
+        Some(&mut share.search)
+    }
+
+    /// The time until which the room remembers wrong passwords.
+    pub(super) fn guessed_until(&self) -> Option<ClusterTime> {
+        self.guessed_until
+    }
+
+    /// Lets an empty room end once its wrong passwords no longer count.
+    pub(super) fn forget_guesses(&mut self, now: ClusterTime) {
+        self.guessed_until.take_if(|until| *until <= now);
+    }
+
+    /// Takes the common budgets out of a room that is about to be compressed while it is
+    /// quiet. Returns `None` if the budget of any user is not full again, because dropping it
+    /// would forgive a debt.
+    pub(super) fn take_if_recovered(&mut self, now: ClusterTime) -> Option<Self> {
+        let is_recovered = self
+            .users
+            .values()
+            .all(|user| user.is_recovered(Duration::from_millis(now.0)));
+
+        is_recovered.then(|| Self {
+            users: BTreeMap::new(),
+            ..std::mem::take(self)
         })
     }
 }
@@ -234,57 +371,6 @@ impl Room {
         }
     }
 
-    /// Charges an attempt to enter with a password, if the password is wrong.
-    ///
-    /// # Errors
-    /// `resource-constraint`: too many attempts have failed. A right password is refused too, or
-    /// the answer would reveal it.
-    pub(super) fn charge_password(
-        &mut self,
-        user: &BareJid,
-        is_guest: bool,
-        is_wrong: bool,
-        step: &mut Step<'_, Self>,
-    ) -> Result<(), StanzaError> {
-        let now = Duration::from_millis(step.now.0);
-        let passes = |bucket: &mut TokenBucket, rate| {
-            if is_wrong {
-                bucket.take(1, rate, now)
-            } else {
-                bucket.wait_time(1, rate, now).is_zero()
-            }
-        };
-        // Guests can invent addresses, so all local guests share the budget with the empty name.
-        // Guests of another server count with that server's other users.
-        let group = if is_guest && !step.options.is_foreign(user) {
-            ""
-        } else {
-            step.options.quota_key(user)
-        };
-
-        if is_wrong {
-            self.budget.guessed_until = Some(step.now.after(MINUTE));
-        }
-
-        if self
-            .budget
-            .of_user(user, step)
-            .is_some_and(|share| passes(&mut share.guesses, &WRONG_PASSWORDS))
-            && self
-                .budget
-                .named(group, step)
-                .is_some_and(|share| passes(&mut share.group_guesses, &WRONG_PASSWORDS_OF_GROUP))
-        {
-            return Ok(());
-        }
-
-        step.out.budget_excess = self.budget.excess(user.clone(), "room_passwords", step);
-        let text = "Too many wrong passwords were entered for this room. Please wait a minute.";
-        Err(Condition::ResourceConstraint
-            .text(text)
-            .of_type(ErrorType::Wait))
-    }
-
     /// Charges a presence that goes to all occupants.
     ///
     /// # Errors
@@ -305,8 +391,7 @@ impl Room {
             .min(step.options.limits.room_presence_occupants_max)
             .max(self.occupants.visible_session_count()) as u64;
 
-        let share = self.budget.of_sender(&user, step);
-        if share.is_some_and(|(share, at)| share.presences.take(1, &PRESENCES_FREE, at))
+        if self.budget.take_free_presence(&user, step)
             || self
                 .group_budget(&user, step)
                 .presences
@@ -315,34 +400,9 @@ impl Room {
             return Ok(());
         }
 
-        step.out.budget_excess = self.budget.excess(user, PRESENCES_LIMIT, step);
         let text =
             "You have entered this room, or changed your status, too often. Please wait a minute.";
-        Err(Condition::ResourceConstraint
-            .text(text)
-            .of_type(ErrorType::Wait))
-    }
-
-    /// Charges a request for voice to the user's free presences. The common budget does not pay,
-    /// because it would permit thousands of requests in a small room.
-    ///
-    /// # Errors
-    /// `resource-constraint`: the user has asked, or changed its presence, too often.
-    pub(super) fn charge_voice_request(
-        &mut self,
-        user: &BareJid,
-        step: &mut Step<'_, Self>,
-    ) -> Result<(), StanzaError> {
-        let share = self.budget.of_sender(user, step);
-        if share.is_some_and(|(share, at)| share.presences.take(1, &PRESENCES_FREE, at)) {
-            return Ok(());
-        }
-
-        step.out.budget_excess = self.budget.excess(user.clone(), PRESENCES_LIMIT, step);
-        let text = "You cannot ask for voice now. Please wait a minute.";
-        Err(Condition::ResourceConstraint
-            .text(text)
-            .of_type(ErrorType::Wait))
+        Err(self.budget.refuse(user, PRESENCES_LIMIT, text, step))
     }
 
     /// Charges changes of this number of occupants, because each change is broadcast. Removals are
@@ -385,13 +445,12 @@ impl Room {
             / 60
             + 1;
 
-        step.out.budget_excess = self.budget.excess(user.clone(), PRESENCES_LIMIT, step);
         let text = format!(
             "This room has reached its rate limit for changes of occupants. Please try again in {minutes} min."
         );
-        Err(Condition::ResourceConstraint
-            .text(text)
-            .of_type(ErrorType::Wait))
+        Err(self
+            .budget
+            .refuse(user.clone(), PRESENCES_LIMIT, text, step))
     }
 
     /// Charges the presences of these users, which are sent again.
@@ -412,88 +471,6 @@ impl Room {
             .sum();
 
         self.charge_changes(people, user, step)
-    }
-
-    /// The number of broadcasts that these items cause, without removals. A change of an absent
-    /// user is only broadcast if the request has at most `CHANGES_MAX` items.
-    pub(super) fn changed_by(&self, items: &[Item]) -> usize {
-        let are_absent_told = items.len() <= CHANGES_MAX;
-        let changed = |item: &Item| match item {
-            Item::Role {
-                role: Role::None, ..
-            }
-            | Item::Affiliation {
-                affiliation: Affiliation::Outcast,
-                ..
-            } => 0,
-            Item::Role { nick, .. } => usize::from(self.occupants.by_nickname(nick).is_some()),
-            Item::Affiliation { user, .. } => self
-                .occupants
-                .of_user(user)
-                .count()
-                .max(usize::from(are_absent_told)),
-        };
-
-        items.iter().map(changed).sum()
-    }
-
-    /// Checks whether a user can search the room's history now.
-    ///
-    /// # Errors
-    /// `resource-constraint`: earlier searches have read too much.
-    ///
-    /// This takes nothing from the budget. `charge_reading` does that after the search has read.
-    pub fn may_search(
-        &mut self,
-        iq: &Stanza,
-        step: &mut Step<'_, Self>,
-    ) -> Result<(), StanzaError> {
-        let Some(from) = &iq.from else { return Ok(()) };
-        let now = Duration::from_millis(step.now.0);
-        let rate = reading(step);
-
-        let share = self.budget.of_user(&from.to_bare(), step);
-        if share.is_some_and(|share| share.reading.wait_time(1, &rate, now).is_zero()) {
-            return Ok(());
-        }
-
-        step.out.budget_excess = self
-            .budget
-            .excess(from.to_bare(), "work_per_minute_max", step);
-        let text = "You have searched this room too often. Please wait a minute.";
-        Err(Condition::ResourceConstraint
-            .text(text)
-            .of_type(ErrorType::Wait))
-    }
-
-    /// Charges the user for a part of the history that was read.
-    pub fn charge_reading(&mut self, requester: Option<&Jid>, points: u64, env: &Env<'_>) {
-        let now = Duration::from_millis(env.now.0);
-        if let Some(share) =
-            requester.and_then(|requester| self.budget.of_user(&requester.to_bare(), env))
-        {
-            share.reading.charge(points, &reading(env), now);
-        }
-    }
-
-    /// Whether a running search may read one more page. A user who has exhausted the budget can
-    /// finish one search.
-    pub fn may_read_on(&mut self, requester: &Jid, search: &Arc<()>, env: &Env<'_>) -> bool {
-        let now = Duration::from_millis(env.now.0);
-        let share = self.budget.of_user(&requester.to_bare(), env);
-        share.is_some_and(|it| {
-            it.reading.wait_time(1, &reading(env), now).is_zero() || it.search.admits(search)
-        })
-    }
-
-    /// The long search of a user in this room's history.
-    pub fn long_search(
-        &mut self,
-        requester: Option<&Jid>,
-        env: &Env<'_>,
-    ) -> Option<&mut LongSearch> {
-        let share = self.budget.of_user(&requester?.to_bare(), env)?;
-        Some(&mut share.search)
     }
 
     /// Charges a message that goes to all occupants.
@@ -548,13 +525,32 @@ impl Room {
             return Ok(());
         }
 
-        step.out.budget_excess =
-            self.budget
-                .excess(from.to_bare(), "room_sent_bytes_per_minute_max", step);
         let text =
             "You have sent too much to the many occupants of this room. Please wait a minute.";
-        Err(Condition::ResourceConstraint
-            .text(text)
-            .of_type(ErrorType::Wait))
+        Err(self
+            .budget
+            .refuse(from.to_bare(), "room_sent_bytes_per_minute_max", text, step))
     }
+}
+
+/// The number of broadcasts that these items cause, without removals. A change of an absent
+/// user is only broadcast if the request has at most `CHANGES_MAX` items.
+pub(super) fn changed_by(occupants: &Occupants, items: &[Item]) -> usize {
+    let are_absent_told = items.len() <= CHANGES_MAX;
+    let changed = |item: &Item| match item {
+        Item::Role {
+            role: Role::None, ..
+        }
+        | Item::Affiliation {
+            affiliation: Affiliation::Outcast,
+            ..
+        } => 0,
+        Item::Role { nick, .. } => usize::from(occupants.by_nickname(nick).is_some()),
+        Item::Affiliation { user, .. } => occupants
+            .of_user(user)
+            .count()
+            .max(usize::from(are_absent_told)),
+    };
+
+    items.iter().map(changed).sum()
 }

@@ -388,7 +388,8 @@ impl Room {
             // limit of wrong passwords, because they can invent addresses.
             let is_guest = x.is_some_and(|x| x.has_child("guest", ns::GUEST));
             let is_wrong = given.text() != *password;
-            self.charge_password(&user, is_guest, is_wrong, step)?;
+            self.budget
+                .charge_password(&user, is_guest, is_wrong, step)?;
             if is_wrong {
                 return Err(Condition::NotAuthorized.text("The password is wrong."));
             }

@@ -70,6 +70,7 @@ use serde::{Deserialize, Serialize};
 
 pub use crate::model::lists::{Listing, ROOM_OCCUPANTS, ROOMS};
 pub use broadcast::deliver;
+pub use budget::Budget;
 pub use creation::payload;
 pub use erasure::{erasure_writes, is_archived_by};
 pub(crate) use invite::report_direct_invitation;
@@ -129,8 +130,9 @@ pub struct Room {
     /// The state of features that is not replicated.
     #[serde(skip)]
     pub transient: Transient,
+    /// The rate limits of the users.
     #[serde(skip)]
-    budget: budget::Budget,
+    pub budget: Budget,
     #[serde(skip)]
     granted: shared_groups::Granted,
     /// The sender of the present message, if a member writes from outside. It exists
@@ -273,7 +275,7 @@ impl Machine for Room {
             writing: store_requests::PendingStoreRequests::default(),
             findings: persist::Findings::default(),
             transient: Transient::default(),
-            budget: budget::Budget::default(),
+            budget: Budget::default(),
             granted: shared_groups::Granted::default(),
             absent_sender: None,
         }
@@ -420,7 +422,7 @@ impl Machine for Room {
     fn next_timer(&self) -> Option<ClusterTime> {
         // `guessed_until` is the time until which the room remembers wrong passwords. `granted.due`
         // is the time at which it compares its occupants with changed shared groups.
-        let own = [self.opens_at, self.budget.guessed_until, self.granted.due];
+        let own = [self.opens_at, self.budget.guessed_until(), self.granted.due];
         own.into_iter()
             .flatten()
             .chain(self.features.next_timer())
@@ -439,16 +441,14 @@ impl Machine for Room {
         // Sends the broadcasts and presences that had to wait because of rate limits.
         self.announce_more(step);
         self.retry_delayed_presence(step);
-        self.budget
-            .guessed_until
-            .take_if(|until| *until <= step.now);
+        self.budget.forget_guesses(step.now);
         self.notify_features(&RoomEvent::Timer, step);
     }
 
     /// Whether the entity may end. An empty room stays in memory while it waits for the store, and
     /// while it must remember wrong passwords for their rate limit.
     fn is_idle(&self) -> bool {
-        self.occupants.is_empty() && self.writing.is_done() && self.budget.guessed_until.is_none()
+        self.occupants.is_empty() && self.writing.is_done() && self.budget.guessed_until().is_none()
     }
 }
 

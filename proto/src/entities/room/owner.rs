@@ -16,6 +16,7 @@ use super::admin::Item;
 use super::affiliation_lists::AffiliationLists;
 use super::affiliations::{Affiliation, Role};
 use super::broadcast::{Audience, Notice, unavailable};
+use super::budget::changed_by;
 use super::config::{Config, Whois};
 use super::errors::{malformed, owners_only};
 use super::occupants::{Occupant, Occupants};
@@ -136,7 +137,7 @@ impl Room {
                     .filter(|(_, role)| *role != Role::None)
                     .count();
                 // The room's rate limit pays for each change that is broadcast. Removals are free.
-                self.charge_changes(remain + self.changed_by(&items), user, step)?;
+                self.charge_changes(remain + changed_by(&self.occupants, &items), user, step)?;
                 Ok((config, settings, items))
             });
 

@@ -12,6 +12,7 @@ use super::Room;
 use super::admin::Item;
 use super::affiliation_lists::AffiliationLists;
 use super::affiliations::Affiliation;
+use super::budget::changed_by;
 use super::config::Config;
 use super::errors::{lists_full, malformed};
 use super::join::nickname_taken;
@@ -64,7 +65,7 @@ impl Room {
             .map(|item| vec![item])
             .and_then(|items| {
                 // The change is broadcast, so the room's rate limit applies.
-                self.charge_changes(self.changed_by(&items), user, step)?;
+                self.charge_changes(changed_by(&self.occupants, &items), user, step)?;
                 Ok(items)
             });
 

@@ -43,7 +43,10 @@ impl Room {
         match form.boolean("muc#request_allow") {
             Err(error) => step.refuse(stanza, error),
             Ok(None) if sender.role == Role::Visitor => {
-                match self.charge_voice_request(&sender.shown().jid.to_bare(), step) {
+                match self
+                    .budget
+                    .charge_voice_request(&sender.shown().jid.to_bare(), step)
+                {
                     Ok(()) => self.ask_for_voice(&sender, step),
                     Err(error) => step.refuse(stanza, error),
                 }

@@ -155,6 +155,7 @@ fn check(cx: &mut RoomCx<'_, '_>, message: &mut Stanza) -> Verdict {
     };
     let allowed = cx
         .room
+        .budget
         .may_search(&message.clone().with_from(requester), cx.step);
     allowed.map_or_else(Verdict::Refuse, |()| Verdict::Pass)
 }

@@ -234,7 +234,12 @@ impl Search {
             return (self.then)(cx, Ok((self.named, self.collector.finish())));
         }
         let is_charged = !cx.step.options.is_host_address(&self.requester);
-        if is_charged && !cx.room.may_read_on(&self.requester, &self.running, cx.step) {
+        if is_charged
+            && !cx
+                .room
+                .budget
+                .may_read_on(&self.requester, &self.running, cx.step)
+        {
             let text = "This message was not removed, because you have searched this room too often. Please wait a minute.";
             let error = Condition::ResourceConstraint.text(text);
             return (self.then)(cx, Err(error.of_type(ErrorType::Wait)));
@@ -254,7 +259,8 @@ impl Search {
                 };
                 let bytes = entries.iter().map(|(_, xml)| xml.len()).sum();
                 let payer = is_charged.then_some(&self.requester);
-                room.charge_reading(payer, reading_points(bytes), step);
+                room.budget
+                    .charge_reading(payer, reading_points(bytes), step);
 
                 self.examine(room, &entries, newest);
                 self.run(&mut RoomCx { room, step });

@@ -124,7 +124,12 @@ fn invented_users_do_not_fill_the_table_of_budgets() {
     };
     let mut room = scene.world.room(ROOM).unwrap().clone();
     for number in 0..10_000 {
-        room.charge_reading(invented(number).parse().ok().as_ref(), 10, &env);
+        room.budget
+            .charge_reading(invented(number).parse().ok().as_ref(), 10, &env);
     }
-    assert!(room.long_search(HAG.parse().ok().as_ref(), &env).is_some());
+    assert!(
+        room.budget
+            .long_search(HAG.parse().ok().as_ref(), &env)
+            .is_some()
+    );
 }
