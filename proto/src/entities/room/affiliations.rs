@@ -2,7 +2,7 @@
 //! role until it leaves.
 //!
 //! A user can also be a member without an entry in the room, because a [shared
-//! group](crate::groups) grants the room to its members (`is_granted`, `shared_groups.rs`).
+//! group](crate::groups) grants the room to its members (`shared_groups.rs`).
 
 use jid::nickname::Nickname;
 use jid::{BareJid, Jid};
@@ -172,7 +172,7 @@ impl Room {
 
         if self.affiliations.bans_domain_of(user) {
             Affiliation::Outcast
-        } else if self.is_granted(user) {
+        } else if self.granted.includes(user) {
             Affiliation::Member
         } else {
             own.map_or(Affiliation::None, |entry| entry.affiliation)
@@ -188,7 +188,7 @@ impl Room {
         match self
             .affiliations
             .get(member)
-            .filter(|_| !self.is_granted(member))?
+            .filter(|_| !self.granted.includes(member))?
             .granted_by
             .as_ref()
         {
@@ -241,7 +241,7 @@ impl Room {
             .peekable();
         match holders.peek() {
             Some(_) => holders.any(|other| other != user),
-            None => self.is_name_of_other_member(nick, user),
+            None => self.granted.is_name_of_other_member(nick, user),
         }
     }
 }

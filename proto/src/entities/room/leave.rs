@@ -203,7 +203,7 @@ impl Room {
         self.commit(Change::Left(session.clone()), step);
         // The delivery rules need not compare new occupants with this user any more.
         if !step.options.rules.is_empty() && !self.has_user(&occupant.user) {
-            self.granted.users.remove(&occupant.user);
+            self.classes.remove(&occupant.user);
         }
 
         // Forgets that the session stays through a restart, or was restored after one.

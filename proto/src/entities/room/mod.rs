@@ -135,6 +135,8 @@ pub struct Room {
     pub budget: Budget,
     #[serde(skip)]
     granted: shared_groups::Granted,
+    #[serde(skip)]
+    classes: rules::UserClasses,
     /// The sender of the present message, if a member writes from outside. It exists
     /// only within a step.
     #[serde(skip)]
@@ -277,6 +279,7 @@ impl Machine for Room {
             transient: Transient::default(),
             budget: Budget::default(),
             granted: shared_groups::Granted::default(),
+            classes: rules::UserClasses::default(),
             absent_sender: None,
         }
     }
@@ -333,7 +336,7 @@ impl Machine for Room {
         self.index_references(&change, step);
         // `follow_rules` checks the new occupant against the delivery rules later.
         if let Change::Entered(occupant) = &change {
-            self.granted.users.add(&occupant.user);
+            self.classes.add(&occupant.user);
         }
 
         // `receivers` are the external receivers of events, such as webhooks.
@@ -420,9 +423,11 @@ impl Machine for Room {
     }
 
     fn next_timer(&self) -> Option<ClusterTime> {
-        // `guessed_until` is the time until which the room remembers wrong passwords. `granted.due`
-        // is the time at which it compares its occupants with changed shared groups.
-        let own = [self.opens_at, self.budget.guessed_until(), self.granted.due];
+        let own = [
+            self.opens_at,
+            self.budget.guessed_until(),
+            self.granted.due(),
+        ];
         own.into_iter()
             .flatten()
             .chain(self.features.next_timer())
@@ -431,7 +436,7 @@ impl Machine for Room {
 
     fn on_timer(&mut self, step: &mut Step<'_, Self>) {
         self.notice_groups(step);
-        if self.granted.due.is_some_and(|at| at <= step.now) {
+        if self.granted.due().is_some_and(|at| at <= step.now) {
             self.follow_groups(step);
         }
         if self.opens_at.is_some_and(|at| at <= step.now) {
@@ -640,6 +645,7 @@ impl Room {
         let findings = take(&mut self.findings);
         let transient = take(&mut self.transient);
         let granted = take(&mut self.granted);
+        let classes = take(&mut self.classes);
 
         Some(move |room: &mut Self| {
             room.budget = budget;
@@ -647,6 +653,7 @@ impl Room {
             room.findings = findings;
             room.transient = transient;
             room.granted = granted;
+            room.classes = classes;
         })
     }
 

@@ -1,8 +1,7 @@
 //! Permissions to change affiliations and roles (XEP-0045 §8.2–8.5, §9, §10.3–10.8).
 //!
 //! `administer` checks all items of a request here before it applies any. `affiliation` treats an
-//! administrator of the service as a room owner, and `own_affiliation` does not. `is_granted` means
-//! that a shared group makes the user a member.
+//! administrator of the service as a room owner, and `own_affiliation` does not.
 
 use std::collections::BTreeSet;
 
@@ -121,7 +120,7 @@ impl Room {
         }
 
         if new == Affiliation::None
-            && self.is_granted(target)
+            && self.granted.includes(target)
             && !self.affiliations.contains(target)
         {
             let text = "This user is a member through a shared group. Ban the user, or ask an administrator of the server.";

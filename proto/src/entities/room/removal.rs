@@ -70,7 +70,7 @@ impl Room {
     pub(super) fn has_rights(&self, env: &Env<'_>) -> bool {
         let name = crate::model::names::Name::from(&self.address);
         self.config.persistent
-            && (!self.granted.lists.is_empty()
+            && (!self.granted.is_empty()
                 || !env.options.rules.owners_exempting(&name).is_empty()
                 || name.is_contact(env.options))
     }

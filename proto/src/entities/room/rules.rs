@@ -5,8 +5,6 @@
 //! Users whom all rules treat alike form a *class*, so a join is compared with one user of each
 //! class. The [generation](crate::registries::Registries::generation) tells when the rules or the
 //! shared groups have changed.
-//!
-//! The classes are in `granted.users`, next to the room's shared groups.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,6 +15,7 @@ use minidom::Element;
 use super::Room;
 use super::affiliations::Role;
 use super::broadcast::Notice;
+use super::occupants::Occupants;
 use crate::entities::events::refusals::enforce_at_room;
 use crate::entities::hooks::{RoomCx, Verdict};
 use crate::entities::machine::{Env, Step};
@@ -32,6 +31,8 @@ pub(super) fn groups_element(author: &BareJid, env: &Env<'_>) -> Option<Element>
     groups_to_record(author, env.options).map(|ids| el("groups", ns::AUTHOR).text_of(ids))
 }
 
+type Classes = BTreeMap<u64, BTreeSet<BareJid>>;
+
 /// The users in the room, in classes that the rules treat alike. A check visits one user of each
 /// class. This is not replicated.
 #[derive(Clone, Debug, Default)]
@@ -39,7 +40,7 @@ pub(super) struct UserClasses {
     /// The [generation](crate::registries::Registries::generation) of the classes. It
     /// is 0 without rules.
     generation: u64,
-    classes: BTreeMap<u64, BTreeSet<BareJid>>,
+    classes: Classes,
     /// Users who have entered since the last check, including restored occupants.
     unchecked: Vec<BareJid>,
 }
@@ -54,6 +55,45 @@ impl UserClasses {
     pub(super) fn remove(&mut self, user: &BareJid) {
         self.classes
             .retain(|_, users| !users.remove(user) || !users.is_empty());
+    }
+
+    /// Adds a user who has passed the check.
+    fn insert(&mut self, class: u64, user: BareJid) {
+        self.classes.entry(class).or_default().insert(user);
+    }
+
+    /// One user of each class, and all unchecked users. Only those who pass `counts` are chosen.
+    fn representatives(
+        &self,
+        counts: &impl Fn(&BareJid) -> bool,
+    ) -> impl Iterator<Item = &BareJid> {
+        self.classes
+            .values()
+            .filter_map(move |users| users.iter().find(|user| counts(user)))
+            .chain(self.unchecked.iter().filter(move |user| counts(user)))
+    }
+
+    /// Takes the users who need a check. In a new generation these are all occupants, and the result
+    /// also has their former classes. `None`: no check is due.
+    fn take_unchecked(
+        &mut self,
+        generation: u64,
+        occupants: &Occupants,
+    ) -> Option<(Vec<BareJid>, Classes)> {
+        if generation == self.generation {
+            let is_due = !self.unchecked.is_empty();
+            return is_due.then(|| (std::mem::take(&mut self.unchecked), Classes::new()));
+        }
+
+        let old = std::mem::replace(
+            self,
+            Self {
+                generation,
+                ..Self::default()
+            },
+        );
+        let users = occupants.iter().filter(|_| generation > 0);
+        Some((users.map(|it| it.user.clone()).collect(), old.classes))
     }
 }
 
@@ -82,14 +122,8 @@ impl Room {
             return Decision::default();
         }
 
-        let UserClasses {
-            classes, unchecked, ..
-        } = &self.granted.users;
-        let is_other = |other: &&BareJid| *other != user && self.has_user(other);
-        let others = classes
-            .values()
-            .filter_map(|it| it.iter().find(is_other))
-            .chain(unchecked.iter().filter(is_other));
+        let is_other = |other: &BareJid| other != user && self.has_user(other);
+        let others = self.classes.representatives(&is_other);
 
         let to_room = Traffic::new(TrafficKind::Room, user, &self.address).decide(env.options);
         // The first decision that stops the user is the result.
@@ -130,21 +164,9 @@ impl Room {
             options.generation()
         };
 
-        if generation == self.granted.users.generation && self.granted.users.unchecked.is_empty() {
+        let Some((users, old)) = self.classes.take_unchecked(generation, &self.occupants) else {
             return;
-        }
-
-        let mut users = std::mem::take(&mut self.granted.users.unchecked);
-        let mut old = BTreeMap::new();
-        if std::mem::replace(&mut self.granted.users.generation, generation) != generation {
-            old = std::mem::take(&mut self.granted.users.classes);
-            users = self
-                .occupants
-                .iter()
-                .filter(|_| generation > 0)
-                .map(|it| it.user.clone())
-                .collect();
-        }
+        };
 
         let rank = |user: BareJid| {
             let class = options.rules.class_in(&self.address, &user, options);
@@ -168,12 +190,7 @@ impl Room {
             // two separated users stays.
             let decision = self.decide_admission(&user, step);
             if !decision.stops() {
-                self.granted
-                    .users
-                    .classes
-                    .entry(class)
-                    .or_default()
-                    .insert(user);
+                self.classes.insert(class, user);
                 continue;
             }
 

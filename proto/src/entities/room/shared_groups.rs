@@ -27,6 +27,7 @@ use crate::entities::machine::{ClusterTime, Env, Step};
 use crate::model::accounts::references::is_local;
 use crate::model::authorization::Requester;
 use crate::model::groups::MemberList;
+use crate::model::options::Options;
 use crate::ns;
 use crate::stanza::{Kind, MessageType, PresenceType, Stanza};
 
@@ -40,7 +41,7 @@ pub(super) struct Granted {
     /// The [generation](crate::registries::Registries::generation) of the lists. `None`: the room
     /// has not read them yet.
     generation: Option<u64>,
-    pub(super) lists: Vec<MemberList>,
+    lists: Vec<MemberList>,
     /// The number of their members that the member list shows.
     listed_max: usize,
     /// The user names of those members. They are reserved only with `archive.inbox`.
@@ -48,38 +49,50 @@ pub(super) struct Granted {
     /// The lists and the version of the affiliations that the occupants know, if the lists
     /// have changed since.
     announced: Option<(Vec<MemberList>, Option<String>)>,
-    /// When the occupants must be compared with the lists.
-    pub(super) due: Option<ClusterTime>,
-    /// The occupants, classified by the groups and addresses that the rules name.
-    pub(super) users: super::rules::UserClasses,
+    due: Option<ClusterTime>,
 }
 
-impl Room {
+impl Granted {
+    /// Whether no group grants the room.
+    pub(super) fn is_empty(&self) -> bool {
+        self.lists.is_empty()
+    }
+
     /// Whether a group makes this user a member.
-    pub(super) fn is_granted(&self, user: &BareJid) -> bool {
-        self.granted
-            .lists
+    pub(super) fn includes(&self, user: &BareJid) -> bool {
+        self.lists.iter().any(|list| list.member(user).is_some())
+    }
+
+    /// The members of all groups. A user appears once for each group.
+    fn addresses(&self) -> impl Iterator<Item = &BareJid> {
+        self.lists.iter().flat_map(MemberList::addresses)
+    }
+
+    /// The number of [`Self::addresses`].
+    fn member_count(&self) -> usize {
+        self.lists.iter().map(|list| list.members().len()).sum()
+    }
+
+    /// The digests of the groups, for the version of the room's lists.
+    pub(super) fn digests(&self) -> impl Iterator<Item = u8> {
+        self.lists
             .iter()
-            .any(|list| list.member(user).is_some())
+            .flat_map(|list| list.digest().to_be_bytes())
+    }
+
+    /// When the occupants must be compared with the groups.
+    pub(super) fn due(&self) -> Option<ClusterTime> {
+        self.due
     }
 
     /// Whether the nickname is the user name of members of the groups, and not that of `user`.
     /// Such names are reserved only with `archive.inbox`; otherwise the result is `false`.
     pub(super) fn is_name_of_other_member(&self, nick: &Nickname, user: &BareJid) -> bool {
-        let Granted {
-            names: Some(names),
-            lists,
-            listed_max,
-            ..
-        } = &self.granted
-        else {
+        let Some(names) = &self.names else {
             return false;
         };
 
-        let all = lists
-            .iter()
-            .flat_map(MemberList::addresses)
-            .take(*listed_max);
+        let all = self.addresses().take(self.listed_max);
         let users = names.users(nick, || {
             all.filter_map(|it| Some((it.node()?.as_str(), it)))
         });
@@ -87,12 +100,46 @@ impl Room {
         !users.is_empty() && !users.contains(user)
     }
 
+    /// Applies the operator's present settings.
+    fn follow_options(&mut self, options: &Options) {
+        self.listed_max = options.limits.room_affiliations_max;
+        self.names = options.inbox.then(|| self.names.take().unwrap_or_default());
+    }
+
+    /// The users who have gained or lost their membership since the `old` lists, with their former
+    /// affiliations.
+    fn changes_since(&self, old: &[MemberList]) -> impl Iterator<Item = (BareJid, Affiliation)> {
+        let mut users = BTreeSet::new();
+        for list in &self.lists {
+            match old.iter().find(|old| old.id() == list.id()) {
+                Some(old) => users.extend(list.differences(old)),
+                None => users.extend(list.addresses().cloned()),
+            }
+        }
+        let left = old
+            .iter()
+            .filter(|old| !self.lists.iter().any(|list| list.id() == old.id()));
+        users.extend(left.flat_map(MemberList::addresses).cloned());
+
+        users.into_iter().filter_map(move |user: BareJid| {
+            let was_granted = old.iter().any(|list| list.member(&user).is_some());
+            let before = if was_granted {
+                Affiliation::Member
+            } else {
+                Affiliation::None
+            };
+            (was_granted != self.includes(&user)).then_some((user, before))
+        })
+    }
+}
+
+impl Room {
     /// The affiliation under which the lists of the room show a user.
     /// A ban of the user's whole domain cancels a membership through a group.
     pub(super) fn listed_affiliation(&self, user: &BareJid) -> Affiliation {
         match self.affiliations.get(user) {
             Some(entry) => entry.affiliation,
-            None if self.is_granted(user) && !self.affiliations.bans_domain_of(user) => {
+            None if self.granted.includes(user) && !self.affiliations.bans_domain_of(user) => {
                 Affiliation::Member
             }
             None => Affiliation::None,
@@ -107,12 +154,7 @@ impl Room {
         };
 
         let mut members = BTreeSet::new();
-        let mut users = self
-            .granted
-            .lists
-            .iter()
-            .flat_map(MemberList::addresses)
-            .filter(is_listed);
+        let mut users = self.granted.addresses().filter(is_listed);
         while members.len() < self.granted.listed_max
             && let Some(user) = users.next()
         {
@@ -131,13 +173,7 @@ impl Room {
             return 0;
         }
 
-        let granted: usize = self
-            .granted
-            .lists
-            .iter()
-            .map(|list| list.members().len())
-            .sum();
-        let count = self.affiliations.len() + granted;
+        let count = self.affiliations.len() + self.granted.member_count();
         if count <= env.options.limits.room_occupants_max {
             count
         } else {
@@ -152,10 +188,7 @@ impl Room {
             return BTreeSet::new();
         }
 
-        let all = self
-            .affiliations
-            .users()
-            .chain(self.granted.lists.iter().flat_map(MemberList::addresses));
+        let all = self.affiliations.users().chain(self.granted.addresses());
         all.filter(|user| {
             is_local(user, env.options) && self.listed_affiliation(user) >= Affiliation::Member
         })
@@ -167,11 +200,7 @@ impl Room {
     /// Reads the groups if they have changed. The room calls it before each input and timer. New
     /// rights apply at once, and a timer then runs `follow_groups` to tell the occupants.
     pub(super) fn notice_groups(&mut self, step: &mut Step<'_, Self>) {
-        self.granted.listed_max = step.options.limits.room_affiliations_max;
-        self.granted.names = step
-            .options
-            .inbox
-            .then(|| self.granted.names.take().unwrap_or_default());
+        self.granted.follow_options(step.options);
 
         let generation = step.options.generation();
         let known = self.granted.generation.replace(generation);
@@ -258,37 +287,15 @@ impl Room {
     /// former affiliations.
     /// Empty if the room has no occupant who could be told.
     fn changed_absent(&self, old: &[MemberList]) -> Vec<(BareJid, Affiliation)> {
-        let new = &self.granted.lists;
-        let mut users = BTreeSet::new();
         if self.occupants.is_empty() {
             return vec![];
         }
 
-        for list in new {
-            match old.iter().find(|old| old.id() == list.id()) {
-                Some(old) => users.extend(list.differences(old)),
-                None => users.extend(list.addresses().cloned()),
-            }
-        }
-
-        let left = old
-            .iter()
-            .filter(|old| !new.iter().any(|list| list.id() == old.id()));
-        users.extend(left.flat_map(MemberList::addresses).cloned());
-
-        let change = |user: BareJid| {
-            let was_granted = old.iter().any(|list| list.member(&user).is_some());
-            let is_changed =
-                was_granted != self.is_granted(&user) && !self.affiliations.contains(&user);
-            let before = if was_granted {
-                Affiliation::Member
-            } else {
-                Affiliation::None
-            };
-            (is_changed && !self.has_user(&user)).then_some((user, before))
-        };
-
-        users.into_iter().filter_map(change).collect()
+        let is_absent = |user: &BareJid| !self.affiliations.contains(user) && !self.has_user(user);
+        self.granted
+            .changes_since(old)
+            .filter(|(user, _)| is_absent(user))
+            .collect()
     }
 
     /// In a restricted room only members can register a nickname. A registration must not outlast
@@ -308,7 +315,7 @@ impl Room {
         let ended: Vec<_> = self
             .affiliations
             .self_registered()
-            .filter(|user| !self.is_granted(user) && is_active(user))
+            .filter(|user| !self.granted.includes(user) && is_active(user))
             .cloned()
             .collect();
 
@@ -329,7 +336,7 @@ impl Room {
     /// Whether a group grants this room, the room does not exist, and a user asks for it or enters
     /// it, or the API writes to it.
     pub(super) fn creates_granted(&self, stanza: &Stanza, env: &Env<'_>) -> bool {
-        if self.exists() || self.granted.lists.is_empty() || self.writing.is_busy() {
+        if self.exists() || self.granted.is_empty() || self.writing.is_busy() {
             return false;
         }
 

@@ -73,7 +73,8 @@ impl Room {
     pub(super) fn is_unlisted(&self, user: &BareJid) -> bool {
         let entry = self.affiliations.get(user);
         entry.is_none_or(|entry| entry.self_registered || entry.affiliation < Affiliation::Member)
-            && !(self.is_granted(user) && self.listed_affiliation(user) == Affiliation::Member)
+            && !(self.granted.includes(user)
+                && self.listed_affiliation(user) == Affiliation::Member)
     }
 
     /// Whether the sender of a stanza is unlisted, and does not administer the service.

@@ -71,12 +71,7 @@ impl Room {
     /// The present version: a hash of the room's affiliations and of the groups that grant it.
     pub(super) fn version(&self) -> String {
         let mut lists = self.affiliations.hash().to_vec();
-        lists.extend(
-            self.granted
-                .lists
-                .iter()
-                .flat_map(|list| list.digest().to_be_bytes()),
-        );
+        lists.extend(self.granted.digests());
 
         // The hash is keyed with the room's secret, so nobody can test guessed lists against it.
         self.digest(&lists)
