@@ -10,28 +10,22 @@
 //! With several sites, the account of a local user can run at another site (`is_here` is then
 //! false).
 
-use std::collections::BTreeMap;
-
 use jid::{FullJid, Jid};
 use serde::{Deserialize, Serialize};
 
-use super::affiliations::Affiliation;
 use super::errors::not_inside;
-use super::join::nickname;
 use super::occupants::{Occupant, OccupantSession};
+use super::session_records::{Record, SessionRecords};
 use super::{Change, Room};
-use crate::entities::hooks::{RoomEvent, State};
+use crate::entities::hooks::RoomEvent;
 use crate::entities::machine::{Machine, Step};
 use crate::model::accounts::references::is_local;
 use crate::model::authorization::Requester;
 use crate::ns;
 use crate::stanza::{PresenceType, Stanza};
-use crate::store::Write;
-use crate::store::catalogue::Damaged;
 
 /// The kept sessions, by real address. Each is in the room, so the limit of occupants bounds them.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct KeptSessions(BTreeMap<FullJid, KeptSession>);
+pub(super) type KeptSessions = SessionRecords<KeptSession>;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct KeptSession {
@@ -41,36 +35,11 @@ pub(super) struct KeptSession {
     join: String,
 }
 
-impl State for KeptSessions {
-    type Change = (FullJid, Option<KeptSession>);
-    const NAME: &'static str = "kept-sessions";
-    const DAMAGED: Damaged = Damaged::Skip;
-
-    fn apply(&mut self, (jid, session): Self::Change) {
-        match session {
-            Some(session) => self.0.insert(jid, session),
-            None => self.0.remove(&jid),
-        };
-    }
-
-    fn from_fields(fields: &[(&str, &str)]) -> Option<Self> {
-        let read = |(jid, json): &(&str, &str)| {
-            Some((jid.parse().ok()?, serde_json::from_str(json).ok()?))
-        };
-        fields.iter().map(read).collect::<Option<_>>().map(Self)
-    }
+impl Record for KeptSession {
+    const STATE: &'static str = "kept-sessions";
 }
 
 impl Room {
-    fn kept_session(&self, jid: &FullJid) -> Option<&KeptSession> {
-        self.features.get::<KeptSessions>()?.0.get(jid)
-    }
-
-    /// Whether the session stays in the room when its account loses its state.
-    pub(super) fn keeps(&self, jid: &FullJid) -> bool {
-        self.kept_session(jid).is_some()
-    }
-
     /// Answers the request of a local account to keep one of its sessions. No client can send
     /// from a bare address.
     ///
@@ -104,13 +73,13 @@ impl Room {
             return step.refuse(iq, not_inside());
         };
 
-        self.set_kept_session(&jid, Some(session), step);
+        self.set_record(&jid, Some(session), step);
         step.route(iq.result(None));
     }
 
     /// Updates the store after a session has left or changed its nickname.
     pub(super) fn update_kept_session(&mut self, jid: &FullJid, step: &mut Step<'_, Self>) {
-        let Some(join) = self.kept_session(jid).map(|session| session.join.clone()) else {
+        let Some(join) = KeptSessions::get(&self.features, jid).map(|it| it.join.clone()) else {
             return;
         };
 
@@ -118,39 +87,11 @@ impl Room {
             .occupants
             .by_session(jid)
             .map(|occupant| occupant.jid.clone());
-        self.set_kept_session(
+        self.set_record(
             jid,
             occupant.map(|occupant| KeptSession { occupant, join }),
             step,
         );
-    }
-
-    fn set_kept_session(
-        &mut self,
-        jid: &FullJid,
-        session: Option<KeptSession>,
-        step: &mut Step<'_, Self>,
-    ) {
-        if self.kept_session(jid) != session.as_ref() {
-            let json = session
-                .as_ref()
-                .and_then(|session| serde_json::to_string(session).ok());
-            self.persist_field::<KeptSessions>(&(jid.clone(), session), jid.as_str(), json, step);
-        }
-    }
-
-    /// The writes of all kept sessions, for a room that becomes persistent.
-    pub(super) fn kept_session_writes(&self) -> impl Iterator<Item = Write> {
-        self.features
-            .get::<KeptSessions>()
-            .into_iter()
-            .flat_map(|kept| &kept.0)
-            .map(|(jid, session)| {
-                self.feature_write(
-                    &format!("{}\n{jid}", KeptSessions::NAME),
-                    serde_json::to_string(session).ok(),
-                )
-            })
     }
 
     /// Puts the kept sessions back into a room that was just loaded. Each gets the default role
@@ -161,28 +102,17 @@ impl Room {
         if !self.occupants.is_empty() {
             return;
         }
-        let Some(KeptSessions(all)) = self.features.get().cloned() else {
-            return;
-        };
-
-        let least = if self.config.members_only {
-            Affiliation::Member
-        } else {
-            Affiliation::None
-        };
+        let all: Vec<_> = KeptSessions::all(&self.features)
+            .map(|(jid, session)| (jid.clone(), session.clone()))
+            .collect();
 
         for (jid, KeptSession { occupant, join }) in all {
             let user = Requester::of(&jid);
             let affiliation = self.affiliation(&user, step);
             // The room may have ended between the write of a ban and the write of the departure.
-            let may_enter = affiliation >= least
-                && !self.excludes(&user, step)
-                && occupant.to_bare() == self.address
-                && nickname(&occupant)
-                    .and_then(|nick| self.nick_is_free(&nick, &user))
-                    .is_ok();
+            let may_enter = self.may_return(&occupant, &user, affiliation, step);
             let (Ok(join), true) = (Stanza::parse(join.as_bytes()), may_enter) else {
-                self.set_kept_session(&jid, None, step);
+                self.set_record::<KeptSession>(&jid, None, step);
                 continue;
             };
 

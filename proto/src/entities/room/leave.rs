@@ -8,6 +8,7 @@ use jid::{FullJid, Jid};
 use super::affiliations::Role;
 use super::broadcast::{Audience, Notice, status, unavailable};
 use super::join::reflected;
+use super::kept_sessions::KeptSessions;
 use super::occupants::Occupant;
 use super::pending_broadcasts::OccupantUpdate;
 use super::{Change, Room, Stage};
@@ -65,7 +66,7 @@ impl Room {
             .filter(|it| lost(&it.user))
             .flat_map(|it| &it.sessions);
         let gone = sessions
-            .filter(|session| !self.keeps(&session.jid))
+            .filter(|session| KeptSessions::get(&self.features, &session.jid).is_none())
             .map(|session| session.jid.clone());
 
         self.remove_sessions(gone.collect(), 333, step);

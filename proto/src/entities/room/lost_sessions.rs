@@ -11,32 +11,27 @@
 //! `is_local` means an account of a hosted domain, at any site. `has_moved` means that the address
 //! is moving between sites, or has begun a move since this node started.
 
-use std::collections::BTreeMap;
-
 use jid::{BareJid, FullJid, Jid};
 use serde::{Deserialize, Serialize};
 
 use super::affiliations::{Affiliation, Role};
 use super::broadcast::deliver;
-use super::join::nickname;
-use super::occupants::{Occupant, OccupantSession};
+use super::occupants::{Occupant, OccupantSession, Occupants};
+use super::session_records::{Record, SessionRecords};
 use super::{Change, Room};
-use crate::entities::hooks::State;
 use crate::entities::machine::{Env, Machine, Step};
 use crate::model::accounts::references::is_local;
 use crate::model::authorization::Requester;
 use crate::model::site::repair::{CHECK_ID, REMOVED_ID, check};
 use crate::ns;
 use crate::stanza::{MessageType, PresenceType, Stanza};
-use crate::store::catalogue::Damaged;
 
 /// A replay adds no lost session beyond this number. The other ones were occupants, so the limit of
 /// occupants bounds them.
 const REPLAYED_MAX: usize = 10_000;
 
 /// The lost sessions, by real address. The store also has the present sessions of other sites.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct LostSessions(BTreeMap<FullJid, StoredSession>);
+pub(super) type LostSessions = SessionRecords<StoredSession>;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct StoredSession {
@@ -46,23 +41,19 @@ pub(super) struct StoredSession {
     role: Role,
 }
 
-impl State for LostSessions {
-    type Change = (FullJid, Option<StoredSession>);
-    const NAME: &'static str = "lost-sessions";
-    const DAMAGED: Damaged = Damaged::Skip;
+impl Record for StoredSession {
+    const STATE: &'static str = "lost-sessions";
+}
 
-    fn apply(&mut self, (jid, session): Self::Change) {
-        match session {
-            Some(session) => self.0.insert(jid, session),
-            None => self.0.remove(&jid),
-        };
-    }
-
-    fn from_fields(fields: &[(&str, &str)]) -> Option<Self> {
-        let read = |(jid, json): &(&str, &str)| {
-            Some((jid.parse().ok()?, serde_json::from_str(json).ok()?))
-        };
-        fields.iter().map(read).collect::<Option<_>>().map(Self)
+impl StoredSession {
+    /// The record of a session that is in the room.
+    fn of(occupants: &Occupants, jid: &FullJid) -> Option<Self> {
+        let occupant = occupants.by_session(jid)?;
+        Some(Self {
+            occupant: occupant.jid.clone(),
+            affiliation: occupant.affiliation,
+            role: occupant.role,
+        })
     }
 }
 
@@ -75,31 +66,6 @@ fn sessions_of<'a>(occupants: impl IntoIterator<Item = &'a Occupant>) -> Vec<Ful
 }
 
 impl Room {
-    fn lost_session(&self, jid: &FullJid) -> Option<&StoredSession> {
-        self.features.get::<LostSessions>()?.0.get(jid)
-    }
-
-    fn lost_addresses(&self) -> impl Iterator<Item = &FullJid> {
-        self.features
-            .get::<LostSessions>()
-            .into_iter()
-            .flat_map(|lost| lost.0.keys())
-    }
-
-    fn present_session(&self, jid: &FullJid) -> Option<StoredSession> {
-        let Occupant {
-            jid,
-            affiliation,
-            role,
-            ..
-        } = self.occupants.by_session(jid)?;
-        Some(StoredSession {
-            occupant: jid.clone(),
-            affiliation: *affiliation,
-            role: *role,
-        })
-    }
-
     /// Whether the room stores this session. A persistent room stores the sessions of accounts at
     /// other sites. If the account or the room has moved between sites, a session of this site can
     /// have a record too.
@@ -112,20 +78,6 @@ impl Room {
                     .any(|it| env.options.sites.homes().has_moved(it)))
     }
 
-    fn set_lost(
-        &mut self,
-        jid: &FullJid,
-        session: Option<StoredSession>,
-        step: &mut Step<'_, Self>,
-    ) {
-        if self.lost_session(jid) != session.as_ref() {
-            let json = session
-                .as_ref()
-                .and_then(|session| serde_json::to_string(session).ok());
-            self.persist_field::<LostSessions>(&(jid.clone(), session), jid.as_str(), json, step);
-        }
-    }
-
     /// Applies a change, and stores the sessions that it affects. `commit` calls it instead of
     /// `apply` if the service has several sites.
     pub(super) fn apply_at_site(&mut self, change: Change, step: &mut Step<'_, Self>) {
@@ -133,7 +85,9 @@ impl Room {
         let sessions = match &change {
             Change::Entered(occupant) => sessions_of([occupant]),
             // A session that `mark_lost` has marked keeps its record when it is removed.
-            Change::Left(jid) if self.lost_session(jid).is_none() => vec![jid.clone()],
+            Change::Left(jid) if LostSessions::get(&self.features, jid).is_none() => {
+                vec![jid.clone()]
+            }
             Change::Renamed(nick, _) | Change::AffiliationAndRole(nick, ..) => {
                 sessions_of(self.occupants.by_nickname(nick))
             }
@@ -147,14 +101,16 @@ impl Room {
         // The load of the room reads every stored record as a lost session. So a present session is
         // written to the store, but is not among the lost sessions in memory.
         for jid in sessions.iter() {
-            self.set_lost(jid, None, step);
+            self.set_record::<StoredSession>(jid, None, step);
         }
         self.store_sessions(&sessions, step);
 
         // A session that has ended with its own site has sent no unavailable presence. Its account
         // answers this check with one.
         if was_empty && !self.occupants.is_empty() {
-            let lost = self.lost_addresses().cloned().map(Jid::from).collect();
+            let lost = LostSessions::all(&self.features)
+                .map(|(jid, _)| Jid::from(jid.clone()))
+                .collect();
             deliver(check(self.address.clone(), CHECK_ID), lost, step);
         }
     }
@@ -162,12 +118,7 @@ impl Room {
     /// Writes the records of those sessions that are in the room, and removes the
     /// records of the others.
     pub(super) fn store_sessions(&self, sessions: &[FullJid], step: &mut Step<'_, Self>) {
-        let write = |jid: &FullJid| {
-            let json = self
-                .present_session(jid)
-                .and_then(|session| serde_json::to_string(&session).ok());
-            self.feature_write(&format!("{}\n{jid}", LostSessions::NAME), json)
-        };
+        let write = |jid| self.record_write(jid, StoredSession::of(&self.occupants, jid).as_ref());
 
         let writes: Vec<_> = sessions
             .iter()
@@ -183,19 +134,20 @@ impl Room {
     /// Keeps the record of a session that the room removes for a reload.
     pub(super) fn mark_lost(&mut self, jid: &FullJid, step: &mut Step<'_, Self>) {
         if self.stores_session(jid, step) {
-            self.change_state::<LostSessions>(&(jid.clone(), self.present_session(jid)), step);
+            let record = StoredSession::of(&self.occupants, jid);
+            self.change_state::<LostSessions>(&(jid.clone(), record), step);
         }
     }
 
     /// Removes the lost sessions of a removed account.
     pub(super) fn forget_lost(&mut self, user: &BareJid, step: &mut Step<'_, Self>) {
-        let own: Vec<_> = self
-            .lost_addresses()
+        let own: Vec<_> = LostSessions::all(&self.features)
+            .map(|(jid, _)| jid)
             .filter(|jid| jid.to_bare() == *user)
             .cloned()
             .collect();
         for jid in own.iter() {
-            self.set_lost(jid, None, step);
+            self.set_record::<StoredSession>(jid, None, step);
         }
     }
 
@@ -212,12 +164,12 @@ impl Room {
         step: &mut Step<'_, Self>,
     ) {
         if kind == PresenceType::Unavailable || stanza.id.as_deref() == Some(REMOVED_ID) {
-            self.set_lost(from, None, step);
+            self.set_record::<StoredSession>(from, None, step);
         } else if kind == PresenceType::Available
             && step.is_replay()
             && self.exists()
             && self.stores_session(from, step)
-            && self.lost_addresses().count() < REPLAYED_MAX
+            && LostSessions::all(&self.features).count() < REPLAYED_MAX
             && let (Some(Ok(occupant)), Some(x)) = (
                 stanza.to.clone().map(FullJid::try_from),
                 stanza.child("x", ns::MUC),
@@ -226,7 +178,7 @@ impl Room {
         {
             let affiliation = self.affiliation(&Requester::of(from), step);
             let role = affiliation.default_role(&self.config);
-            self.set_lost(
+            self.set_record(
                 from,
                 Some(StoredSession {
                     occupant,
@@ -242,26 +194,13 @@ impl Room {
     /// applies. `None` also if it may not be in the room any more, or if another user has
     /// taken its nickname.
     fn lost_sender(&self, stanza: &Stanza, env: &Env<'_>) -> Option<Occupant> {
-        let LostSessions(lost) = self.features.get()?;
-        let (jid, stored) = lost.get_key_value(stanza.from.as_ref()?)?;
+        let (jid, stored) = LostSessions::find(&self.features, stanza.from.as_ref()?)?;
 
         let user = Requester::of(jid);
         let affiliation = self.affiliation(&user, env);
-        let least = if self.config.members_only {
-            Affiliation::Member
-        } else {
-            Affiliation::None
-        };
-        if affiliation < least
-            || self.excludes(&user, env)
-            || self.has_client(jid)
-            || stored.occupant.to_bare() != self.address
-        {
+        if self.has_client(jid) || !self.may_return(&stored.occupant, &user, affiliation, env) {
             return None;
         }
-
-        self.nick_is_free(&nickname(&stored.occupant).ok()?, &user)
-            .ok()?;
 
         let role = if affiliation == stored.affiliation {
             stored.role

@@ -55,6 +55,7 @@ mod relay;
 mod removal;
 pub mod restore;
 mod rules;
+mod session_records;
 mod settings;
 mod shared_groups;
 mod site_repair;

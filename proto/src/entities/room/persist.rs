@@ -389,7 +389,8 @@ impl Room {
             ![KeptSessions::NAME, LostSessions::NAME, KeptNicks::NAME].contains(name)
         });
         writes.extend(states.map(|(name, json)| self.feature_write(name, Some(json))));
-        writes.extend(self.kept_session_writes());
+        let kept = KeptSessions::all(&self.features);
+        writes.extend(kept.map(|(jid, session)| self.record_write(jid, Some(session))));
         writes.extend(self.kept_nick_writes());
 
         writes
