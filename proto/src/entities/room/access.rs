@@ -43,19 +43,10 @@ impl Room {
         }
     }
 
-    /// The lowest affiliation that reads from outside.
-    fn reader_affiliation_min(&self) -> Affiliation {
-        match (&self.config.password, self.config.members_only) {
-            (Some(_), _) => Affiliation::Admin,
-            (None, true) => Affiliation::Member,
-            (None, false) => Affiliation::None,
-        }
-    }
-
     /// Like `shows_content`, for a user with this affiliation. The operator's delivery rules can
     /// also exclude a user who is outside the room (`decide_admission`).
     pub(super) fn admits(&self, affiliation: Affiliation, user: &Requester, env: &Env<'_>) -> bool {
-        affiliation >= self.reader_affiliation_min()
+        affiliation >= self.config.reader_affiliation_min()
             && !self.excludes(user, env)
             && !self.decide_admission(user, env).stops()
             || self.is_inside(user, env)
@@ -77,7 +68,7 @@ impl Room {
             .filter(|_| is_request || stanza.facts.contains(Facts::MUC));
 
         if let Some(user) = from.map(Requester::of)
-            && self.own_affiliation(&user) < self.reader_affiliation_min()
+            && self.own_affiliation(&user) < self.config.reader_affiliation_min()
             && env
                 .options
                 .administers(&user, self.address.domain().as_str())
@@ -103,9 +94,10 @@ impl Room {
     pub fn shows_addresses(&self, user: &Requester, env: &Env<'_>) -> bool {
         if self.is_inside(user, env) {
             self.occupants_of(user, env)
-                .any(|occupant| self.sees_jids(occupant.role))
+                .any(|occupant| self.config.sees_jids(occupant.role))
         } else {
-            self.sees_jids(self.affiliation(user, env).default_role(&self.config))
+            self.config
+                .sees_jids(self.affiliation(user, env).default_role(&self.config))
         }
     }
 

@@ -20,7 +20,6 @@ use super::affiliation_lists::AffiliationLists;
 use super::affiliations::{Affiliation, Entry, Role};
 use super::broadcast::{Audience, Notice};
 use super::budget::changed_by;
-use super::config::Whois;
 use super::errors::{malformed, no_occupant};
 use super::occupants::Occupant;
 use super::pending_broadcasts::OccupantUpdate;
@@ -231,24 +230,9 @@ impl Room {
     pub(super) fn may_list(&self, list: Affiliation, user: &Requester, env: &Env<'_>) -> bool {
         // `admits` checks that the user may read the room's content at all.
         self.admits(self.affiliation(user, env), user, env)
-            && self.is_list_visible(list, self.affiliation(user, env), || self.has_user(user))
-    }
-
-    /// Whether somebody of this affiliation, who may be in the room, can read a list.
-    pub(super) fn is_list_visible(
-        &self,
-        list: Affiliation,
-        own: Affiliation,
-        is_there: impl FnOnce() -> bool,
-    ) -> bool {
-        let least = if list >= Affiliation::Admin {
-            Affiliation::Owner
-        } else {
-            Affiliation::Admin
-        };
-        let is_open = self.config.whois == Whois::Anyone && list >= Affiliation::Member;
-
-        own >= least || (is_open && (own >= Affiliation::Member || is_there()))
+            && self
+                .config
+                .is_list_visible(list, self.affiliation(user, env), || self.has_user(user))
     }
 
     /// Whether the sender of a request may act as a moderator.
@@ -654,7 +638,7 @@ impl Room {
     ) -> OccupantUpdate {
         // The configuration can exclude whole roles from the broadcast of presence.
         let was_shown = self.config.broadcasts(occupant.role);
-        let gains_real_jids = !self.sees_jids(occupant.role) && self.sees_jids(role);
+        let gains_real_jids = !self.config.sees_jids(occupant.role) && self.config.sees_jids(role);
         occupant.affiliation = affiliation;
         occupant.role = role;
 

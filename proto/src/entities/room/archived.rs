@@ -92,7 +92,7 @@ impl Room {
             &author.shown().jid,
             author.affiliation,
             author.role,
-            !self.sees_jids(Role::None),
+            self.config.is_anonymous(),
             groups_element(&author.user, env).as_ref(),
         );
 
@@ -127,7 +127,7 @@ impl Room {
             .from
             .as_ref()
             .is_some_and(|from| self.is_moderator(iq, &Requester::of(from), env));
-        if is_moderator || mark.is_none() && self.sees_jids(Role::None) {
+        if is_moderator || mark.is_none() && !self.config.is_anonymous() {
             return;
         }
 
@@ -142,7 +142,7 @@ impl Room {
     /// Whether [`Room::hide_author`] could change the message for any reader.
     pub(crate) fn may_hide_author(&self, message: Serialized<'_>, env: &Env<'_>) -> bool {
         let may_have_mark = message.tags("status").next().is_some();
-        may_have_mark || !self.sees_jids(Role::None) || !env.options.rules.is_empty()
+        may_have_mark || self.config.is_anonymous() || !env.options.rules.is_empty()
     }
 
     /// The recent messages as they are archived, oldest first.

@@ -32,9 +32,11 @@ impl Archiving for Room {
     where
         F: FnOnce(&mut Self, Result<T, StoreError>, &mut Step<'_, Self>) + Send + 'static,
     {
-        match self.query_in_memory(&select.query) {
-            Some(reply) => then(self, (select.decode)(reply), step),
-            None => step.query(select, then),
+        if self.config.persistent {
+            step.query(select, then);
+        } else {
+            let reply = self.history.answer(&select.query);
+            then(self, (select.decode)(reply), step);
         }
     }
 

@@ -13,7 +13,6 @@ use minidom::Element;
 
 use super::Room;
 use super::affiliations::Role;
-use super::config::Whois;
 use super::occupants::Occupant;
 use super::pending_broadcasts::OccupantUpdate;
 use super::versions::Versions;
@@ -95,7 +94,7 @@ impl Room {
         let mut with_real_jid = Vec::new();
         let mut without_real_jid = Vec::new();
         let mut add = |occupant: &Occupant| {
-            let list = if self.sees_jids(occupant.role) {
+            let list = if self.config.sees_jids(occupant.role) {
                 &mut with_real_jid
             } else {
                 &mut without_real_jid
@@ -184,7 +183,7 @@ impl Room {
             return;
         }
 
-        let with_jid = self.sees_jids(occupant.role);
+        let with_jid = self.config.sees_jids(occupant.role);
         let is_shown =
             |other: &&Occupant| other.jid != occupant.jid && self.config.broadcasts(other.role);
 
@@ -200,12 +199,6 @@ impl Room {
             );
             step.route(stanza.with_to(session.clone()));
         }
-    }
-
-    /// Whether occupants of this role see real JIDs (XEP-0045 §7.2.3, §7.2.4). A room is
-    /// *anonymous* if only moderators see them, which `!sees_jids(Role::None)` tests.
-    pub(super) fn sees_jids(&self, role: Role) -> bool {
-        self.config.whois == Whois::Anyone || role == Role::Moderator
     }
 
     /// Sends all occupants a message that contains only status codes (XEP-0045 §10.2.1).

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::affiliations::Role;
+use super::affiliations::{Affiliation, Role};
 use super::errors::malformed;
 use super::settings::Settings;
 use crate::form::{Field, FieldKind, Form, FormKind, invalid_value};
@@ -90,6 +90,42 @@ impl Config {
             PrivateMessages::Moderators => role >= Role::Moderator,
             PrivateMessages::None => false,
         }
+    }
+
+    /// Whether only moderators see real JIDs.
+    pub(super) fn is_anonymous(&self) -> bool {
+        self.whois == Whois::Moderators
+    }
+
+    /// Whether occupants of this role see real JIDs (XEP-0045 §7.2.3, §7.2.4).
+    pub(super) fn sees_jids(&self, role: Role) -> bool {
+        !self.is_anonymous() || role == Role::Moderator
+    }
+
+    /// The lowest affiliation that reads from outside.
+    pub(super) fn reader_affiliation_min(&self) -> Affiliation {
+        match (&self.password, self.members_only) {
+            (Some(_), _) => Affiliation::Admin,
+            (None, true) => Affiliation::Member,
+            (None, false) => Affiliation::None,
+        }
+    }
+
+    /// Whether somebody of this affiliation, who may be in the room, can read a list.
+    pub(super) fn is_list_visible(
+        &self,
+        list: Affiliation,
+        own: Affiliation,
+        is_there: impl FnOnce() -> bool,
+    ) -> bool {
+        let least = if list >= Affiliation::Admin {
+            Affiliation::Owner
+        } else {
+            Affiliation::Admin
+        };
+        let is_open = self.whois == Whois::Anyone && list >= Affiliation::Member;
+
+        own >= least || (is_open && (own >= Affiliation::Member || is_there()))
     }
 
     /// Whether strangers cannot simply enter and speak.

@@ -13,7 +13,8 @@ use serde::{Deserialize, Serialize};
 
 use super::Room;
 use super::join::LARGE_ROOM_PRESENCE_BYTES_MAX;
-use crate::entities::hooks::State;
+use super::pending_broadcasts::changes_per_step;
+use crate::entities::hooks::{State, States};
 use crate::entities::machine::{ClusterTime, Step};
 use crate::ns;
 use crate::stanza::{Facts, Stanza};
@@ -62,6 +63,20 @@ impl State for DelayedPresence {
     }
 }
 
+impl DelayedPresence {
+    /// Whether a presence of this connection waits, among the states of a room.
+    pub(super) fn is_waiting(states: &States, from: &FullJid) -> bool {
+        states
+            .get::<Self>()
+            .is_some_and(|delayed| delayed.waiting.contains_key(from))
+    }
+
+    fn of(states: &States, from: &FullJid) -> Option<Stanza> {
+        let xml = states.get::<Self>()?.waiting.get(from)?;
+        Stanza::parse(xml.as_bytes()).ok()
+    }
+}
+
 impl Room {
     /// Keeps a presence until the rate limit allows it. It replaces an older one of the connection.
     /// If the older one had the `<x/>` of a join, that element is kept, because the client still
@@ -76,7 +91,7 @@ impl Room {
         let is_first = self.features.get::<DelayedPresence>().is_none();
         let enters = stanza
             .child("x", ns::MUC)
-            .or_else(|| self.delayed_presence(from)?.child("x", ns::MUC));
+            .or_else(|| DelayedPresence::of(&self.features, from)?.child("x", ns::MUC));
 
         let mut stanza = stanza.clone();
         // Waiting presences are replicated state, so large content is dropped. The content of a
@@ -115,7 +130,7 @@ impl Room {
 
     /// Removes the waiting presence of a connection, because the connection has sent a newer one.
     pub(super) fn cancel_delayed_presence(&mut self, from: &FullJid, step: &mut Step<'_, Self>) {
-        if self.has_delayed_presence(from) {
+        if DelayedPresence::is_waiting(&self.features, from) {
             self.change_state::<DelayedPresence>(&DelayedChange::Set(from.clone(), None), step);
         }
     }
@@ -137,7 +152,7 @@ impl Room {
         );
 
         // Each presence goes to all visible occupants, so one step sends only a limited number.
-        let mut allowed = self.changes_per_step();
+        let mut allowed = changes_per_step(&self.occupants);
         for from in senders {
             if self.occupants.by_session(&from).is_none() {
                 self.cancel_delayed_presence(&from, step);
@@ -145,29 +160,12 @@ impl Room {
             // for the next attempt.
             } else if allowed > 0 && self.charge_presence(&from, step).is_ok() {
                 allowed -= 1;
-                let stanza = self.delayed_presence(&from);
+                let stanza = DelayedPresence::of(&self.features, &from);
                 self.cancel_delayed_presence(&from, step);
                 if let Some(stanza) = stanza {
                     self.show_update(&from, &stanza, step);
                 }
             }
         }
-    }
-
-    pub(super) fn has_delayed_presence(&self, from: &FullJid) -> bool {
-        self.features
-            .get::<DelayedPresence>()
-            .is_some_and(|delayed| delayed.waiting.contains_key(from))
-    }
-
-    fn delayed_presence(&self, from: &FullJid) -> Option<Stanza> {
-        Stanza::parse(
-            self.features
-                .get::<DelayedPresence>()?
-                .waiting
-                .get(from)?
-                .as_bytes(),
-        )
-        .ok()
     }
 }

@@ -8,7 +8,7 @@ use minidom::Element;
 
 use super::Room;
 use super::affiliation_lists::AffiliationLists;
-use super::config::Whois;
+use super::config::{Config, Whois};
 use crate::entities::hooks::AddressKind;
 use crate::entities::machine::{Env, Step};
 use crate::form::{Field, Form, FormKind};
@@ -54,7 +54,7 @@ impl Room {
             .unwrap_or_default();
 
         let mut features = vec![ns::DISCO_INFO, ns::DISCO_ITEMS, ns::PING];
-        features.extend(self.type_features(self.is_findable_by(user, env)));
+        features.extend(type_features(&self.config, self.is_findable_by(user, env)));
         features.extend(env.features.announced(AddressKind::Room));
         features.extend(env.options.archive_search.then_some(ns::FULL_TEXT));
         features.sort_unstable();
@@ -73,29 +73,6 @@ impl Room {
                 )
                 .to_element()
             }))
-    }
-
-    /// The features that describe the type of the room (§16.3).
-    fn type_features(&self, is_listed: bool) -> [&'static str; 6] {
-        let config = &self.config;
-        let either = |yes: bool, one, other| if yes { one } else { other };
-
-        [
-            either(
-                config.password.is_some(),
-                "muc_passwordprotected",
-                "muc_unsecured",
-            ),
-            either(is_listed, "muc_public", "muc_hidden"),
-            either(config.persistent, "muc_persistent", "muc_temporary"),
-            either(config.members_only, "muc_membersonly", "muc_open"),
-            either(config.moderated, "muc_moderated", "muc_unmoderated"),
-            either(
-                config.whois == Whois::Anyone,
-                "muc_nonanonymous",
-                "muc_semianonymous",
-            ),
-        ]
     }
 
     /// The extended information about the room (XEP-0128). `with_content` adds the subject and the
@@ -221,6 +198,28 @@ impl Room {
             .with("node", ns::COMMANDS)
             .children_of(env.features.room().commands.iter().copied().map(item))
     }
+}
+
+/// The features that describe the type of the room (§16.3).
+fn type_features(config: &Config, is_listed: bool) -> [&'static str; 6] {
+    let either = |yes: bool, one, other| if yes { one } else { other };
+
+    [
+        either(
+            config.password.is_some(),
+            "muc_passwordprotected",
+            "muc_unsecured",
+        ),
+        either(is_listed, "muc_public", "muc_hidden"),
+        either(config.persistent, "muc_persistent", "muc_temporary"),
+        either(config.members_only, "muc_membersonly", "muc_open"),
+        either(config.moderated, "muc_moderated", "muc_unmoderated"),
+        either(
+            config.whois == Whois::Anyone,
+            "muc_nonanonymous",
+            "muc_semianonymous",
+        ),
+    ]
 }
 
 /// The nickname that is reserved for the requester.

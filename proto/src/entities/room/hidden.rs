@@ -7,18 +7,25 @@
 
 use super::affiliations::Role;
 use super::broadcast::{Audience, Notice};
-use super::occupants::Occupant;
+use super::occupants::{Occupant, Occupants};
 use super::{Change, Room};
 use crate::entities::machine::{Env, Machine, Step};
 
 /// Moderators and further devices can exceed `room_presence_occupants_max` by this factor.
 const RESERVE_FACTOR: usize = 2;
 
-impl Room {
+impl Occupants {
     /// Whether a new occupant with this role is hidden.
-    pub(super) fn hides(&self, role: Role, env: &Env<'_>) -> bool {
-        self.occupants.session_count() >= env.options.limits.room_presence_occupants_max
+    fn hides(&self, role: Role, env: &Env<'_>) -> bool {
+        self.session_count() >= env.options.limits.room_presence_occupants_max
             && (role != Role::Moderator || self.is_presence_reserve_used(env))
+    }
+
+    /// Whether a client that enters as `nick` is hidden. A further client of an occupant shares the
+    /// state of that occupant.
+    pub(super) fn hides_client(&self, nick: &str, role: Role, env: &Env<'_>) -> bool {
+        self.by_nickname(nick)
+            .map_or(self.hides(role, env), |it| it.is_hidden)
     }
 
     /// Whether so many connections are visible that the room keeps the content of
@@ -29,9 +36,11 @@ impl Room {
             .limits
             .room_presence_occupants_max
             .saturating_mul(RESERVE_FACTOR);
-        self.occupants.visible_session_count() >= max
+        self.visible_session_count() >= max
     }
+}
 
+impl Room {
     /// Makes a hidden occupant visible, if the room has shrunk or the occupant has
     /// become a moderator.
     ///
@@ -40,7 +49,7 @@ impl Room {
         let hidden = self
             .occupants
             .by_nickname(nick)
-            .filter(|it| it.is_hidden && !self.hides(it.role, step));
+            .filter(|it| it.is_hidden && !self.occupants.hides(it.role, step));
         let Some(hidden) = hidden else { return };
 
         let occupant = Occupant {

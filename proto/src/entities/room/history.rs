@@ -14,7 +14,6 @@ use jid::{BareJid, FullJid};
 use minidom::Element;
 use serde::{Deserialize, Serialize};
 
-use super::affiliations::Role;
 use super::anonymity::hide_stamps;
 use super::archived::{Entries, remove_author};
 use super::config::{Config, HISTORY_FIELD};
@@ -29,7 +28,7 @@ use crate::model::classify::classify;
 use crate::model::room_defaults::INITIAL_HISTORY_MAX;
 use crate::ns;
 use crate::stanza::Stanza;
-use crate::store::{Page, Query, Reply};
+use crate::store::{Page, Query, Reply, Size, Write};
 use crate::xml::{Build, el};
 
 /// The number of removed messages that can remain in the store until they are deleted together.
@@ -251,6 +250,33 @@ impl History {
     pub(super) fn last_id(&self) -> u64 {
         self.last_id
     }
+
+    /// The answer to a query of the archive in a temporary room, which has nothing in the store.
+    pub(super) fn answer(&self, query: &Query) -> Reply {
+        match query {
+            Query::Page(_, page) | Query::Search(_, page, _) => Reply::Page(self.page(page)),
+            Query::Size(_, page) => {
+                let entries = self.page(page).into_iter();
+                Reply::Size(Size::of(entries.map(|(id, xml)| (id, xml.len()))))
+            }
+            Query::Fields(..) => Reply::Map(vec![]),
+            _ => Reply::Count(self.messages.len() as u64),
+        }
+    }
+
+    /// The writes that store the messages.
+    pub(super) fn writes(&self, room: &BareJid) -> impl Iterator<Item = Write> {
+        self.iter()
+            .map(move |entry| HISTORY.append(room, entry.id, &entry.stanza))
+    }
+
+    /// The id up to which messages have left the history, if so many have left that a trim is due.
+    fn due_trim(&self) -> Option<u64> {
+        (self.surplus >= SURPLUS_MAX).then(|| {
+            let oldest = self.messages.front();
+            oldest.map_or(self.last_id, |entry| entry.id.saturating_sub(1))
+        })
+    }
 }
 
 /// The time stamp of a delayed message; `from` is the room (XEP-0045 §7.2.13).
@@ -261,27 +287,9 @@ pub(super) fn delay(room: &BareJid, at: Timestamp) -> Element {
 }
 
 impl Room {
-    /// The answer to a query of the archive if the room is temporary: it has its recent messages,
-    /// and nothing in the store.
-    pub(crate) fn query_in_memory(&self, query: &Query) -> Option<Reply> {
-        (!self.config.persistent).then(|| match query {
-            Query::Page(_, page) | Query::Search(_, page, _) => {
-                Reply::Page(self.history.page(page))
-            }
-            Query::Size(_, page) => {
-                let entries = self.history.page(page).into_iter();
-                Reply::Size(crate::store::Size::of(
-                    entries.map(|(id, xml)| (id, xml.len())),
-                ))
-            }
-            Query::Fields(..) => Reply::Map(vec![]),
-            _ => Reply::Count(self.history.messages.len() as u64),
-        })
-    }
-
     /// Adds a message to the history, and to the archive of a persistent room.
     pub(super) fn add_to_history(&mut self, message: &Stanza, id: u64, step: &mut Step<'_, Self>) {
-        if !self.is_archivable(message) {
+        if !is_archivable(message) {
             return;
         }
 
@@ -359,18 +367,12 @@ impl Room {
         }
     }
 
-    /// Whether the message is remembered and archived. Changes of the subject are
-    /// (XEP-0313 §5.1.2).
-    pub(super) fn is_archivable(&self, message: &Stanza) -> bool {
-        classify(message).is_for_room_archive()
-    }
-
     /// Deletes the messages that have left the history from the store, several at a time, if the
     /// room keeps no archive. In any case it resets their count.
     pub(super) fn trim(&mut self, step: &mut Step<'_, Self>) {
-        if self.history.surplus < SURPLUS_MAX {
+        let Some(last_removed) = self.history.due_trim() else {
             return;
-        }
+        };
 
         // The archive keeps messages that new occupants no longer get. `Never` means that
         // the operator has turned archiving off. A legal hold (`is_held`) forbids the
@@ -379,12 +381,7 @@ impl Room {
             && step.options.archive == Preference::Never
             && !step.options.is_held(&self.address)
         {
-            let kept = self
-                .history
-                .messages
-                .front()
-                .map_or(self.history.last_id + 1, |entry| entry.id);
-            step.persist(vec![HISTORY.trim(&self.address, kept.saturating_sub(1))]);
+            step.persist(vec![HISTORY.trim(&self.address, last_removed)]);
         }
 
         self.commit(Change::Trimmed, step);
@@ -403,8 +400,7 @@ impl Room {
             archive::Limits::of(step.options, &self.address).oldest(archive::next_id(0, step.date));
         wanted.since = wanted.since.max(Some(archive::time_of(oldest)));
 
-        // `sees_jids(Role::None)` means that everybody sees real JIDs.
-        let is_anonymous = !self.sees_jids(Role::None);
+        let is_anonymous = self.config.is_anonymous();
         for entry in
             self.history
                 .select(&self.address, wanted, self.config.history_max, is_anonymous)
@@ -419,4 +415,10 @@ impl Room {
             }
         }
     }
+}
+
+/// Whether the message is remembered and archived. Changes of the subject are
+/// (XEP-0313 §5.1.2).
+pub(super) fn is_archivable(message: &Stanza) -> bool {
+    classify(message).is_for_room_archive()
 }

@@ -6,7 +6,6 @@ use jid::{BareJid, Jid};
 use super::affiliations::{Affiliation, Entry};
 use super::anonymity::hide_sender;
 use super::archived::add_author;
-use super::config::Whois;
 use super::key::RoomKey;
 use super::quota::QuotaOwner;
 use super::{Room, Subject};
@@ -116,7 +115,7 @@ impl ImportedRoom {
 
     /// Whether only moderators see real addresses.
     pub fn is_anonymous(&self) -> bool {
-        self.0.config.whois == Whois::Moderators
+        self.0.config.is_anonymous()
     }
 
     /// Prepares an imported message for the archive: it becomes a groupchat message without `to`

@@ -5,7 +5,6 @@ use jid::BareJid;
 use serde::{Deserialize, Serialize};
 
 use super::affiliations::Affiliation;
-use super::config::Whois;
 use super::{Occupant, Room};
 
 /// The state of a room.
@@ -90,7 +89,7 @@ impl Room {
             members_only: self.config.members_only,
             moderated: self.config.moderated,
             password: self.config.password.is_some(),
-            anonymous: self.config.whois == Whois::Moderators,
+            anonymous: self.config.is_anonymous(),
             owners: people(Affiliation::Owner).cloned().collect(),
             admins: people(Affiliation::Admin).cloned().collect(),
             // `granted_members` are the users who are members only through a shared group.

@@ -13,7 +13,7 @@ use jid::{BareJid, Jid};
 use minidom::Element;
 use serde::{Deserialize, Serialize};
 
-use super::affiliations::{Affiliation, Entry, Role};
+use super::affiliations::{Affiliation, Entry};
 use super::anonymity::replace;
 use super::errors::{lists_full, malformed, not_inside};
 use super::occupants::Occupant;
@@ -63,6 +63,22 @@ impl Invitations {
     pub(super) fn accepted(&mut self, user: &BareJid) {
         self.0.retain(|invitation| invitation.invitee != *user);
     }
+
+    fn contains(&self, invitation: &Invitation) -> bool {
+        self.0.contains(invitation)
+    }
+
+    /// The invitations that a user has got, oldest first.
+    fn to(&self, invitee: &BareJid) -> impl DoubleEndedIterator<Item = &Invitation> + Clone {
+        self.0.iter().filter(move |it| it.invitee == *invitee)
+    }
+
+    /// The invitations that a user has sent or got.
+    fn involving(&self, user: &BareJid) -> impl Iterator<Item = &Invitation> {
+        self.0
+            .iter()
+            .filter(move |it| it.invitee == *user || it.inviter == *user)
+    }
 }
 
 /// The report to a local room that a user invites an outsider directly, if `message` does that.
@@ -101,13 +117,8 @@ impl Room {
 
     /// Closes the invitations from and to a removed account.
     pub(super) fn close_invitations_of(&mut self, user: &BareJid, step: &mut Step<'_, Self>) {
-        let open = self
-            .invitations
-            .0
-            .iter()
-            .filter(|it| it.invitee == *user || it.inviter == *user);
-
-        for invitation in open.cloned().collect::<Vec<_>>() {
+        let open: Vec<_> = self.invitations.involving(user).cloned().collect();
+        for invitation in open {
             self.commit(Change::InvitationClosed(invitation), step);
             self.persist_document(step);
         }
@@ -279,7 +290,7 @@ impl Room {
         let mut invite = el("invite", ns::MUC_USER)
             .with("from", shown.as_str())
             .children_of(children.cloned());
-        if !self.sees_jids(Role::None) {
+        if self.config.is_anonymous() {
             // Replaces the inviter's real address in the attributes of the copied children.
             replace(&mut invite, &from.to_bare(), &shown);
         }
@@ -316,7 +327,7 @@ impl Room {
     /// The address of an inviter in the invitation. An anonymous room names the occupant JID
     /// (§7.8.2), or itself.
     fn shown_inviter(&self, inviter: &Jid) -> Jid {
-        if self.sees_jids(Role::None) {
+        if !self.config.is_anonymous() {
             return inviter.clone();
         }
 
@@ -387,12 +398,7 @@ impl Room {
             Some(to.to_bare())
         };
 
-        let open = self
-            .invitations
-            .0
-            .iter()
-            .filter(|invitation| invitation.invitee == *invitee);
-        let mut inviters = open.map(|invitation| &invitation.inviter);
+        let mut inviters = self.invitations.to(invitee).map(|it| &it.inviter);
         if inviters
             .clone()
             .any(|inviter| Some(inviter) == named.as_ref())
@@ -413,7 +419,7 @@ impl Room {
     }
 
     fn close_invitation(&mut self, invitation: Invitation, step: &mut Step<'_, Self>) {
-        if self.invitations.0.contains(&invitation) {
+        if self.invitations.contains(&invitation) {
             self.commit(Change::InvitationClosed(invitation), step);
             self.persist_document(step);
         }
@@ -426,13 +432,7 @@ impl Room {
             return;
         };
 
-        let invitation = self
-            .invitations
-            .0
-            .iter()
-            .rev()
-            .find(|invitation| invitation.invitee == invitee);
-        let Some(invitation) = invitation.cloned() else {
+        let Some(invitation) = self.invitations.to(&invitee).next_back().cloned() else {
             return;
         };
 

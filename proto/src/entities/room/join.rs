@@ -15,16 +15,17 @@ use jid::nickname::Nickname;
 use jid::{BareJid, FullJid};
 use minidom::Element;
 
-use super::affiliations::{Affiliation, Entry, Role};
+use super::affiliations::{Affiliation, Entry};
 use super::anonymity::{hide_sender, hide_stamps};
 use super::broadcast::{Audience, Notice, status, unavailable};
-use super::config::Whois;
+use super::config::{Config, Whois};
+use super::delayed_presence::DelayedPresence;
 use super::errors::no_room;
 use super::history::{HistoryRequest, delay};
 use super::nick_index::comparable;
 use super::occupants::{Occupant, OccupantSession};
 use super::site_repair::end_lost_occupancy;
-use super::{Change, Room, Stage};
+use super::{Change, Room, Stage, addressee};
 use crate::entities::events::refusals::record_at_room;
 use crate::entities::hooks::RoomEvent;
 use crate::entities::machine::{Env, Machine, Step};
@@ -180,7 +181,7 @@ impl Room {
         let user = Requester::of(from);
         let mut notice = Notice {
             id: stanza.id.clone(),
-            own_codes: self.room_codes(),
+            own_codes: room_codes(&self.config),
             ..Notice::default()
         };
 
@@ -209,10 +210,7 @@ impl Room {
 
         // If this nickname is a hidden occupant already, it becomes visible if there is space now.
         self.reveal(nick, step);
-        let is_hidden = self
-            .occupants
-            .by_nickname(nick)
-            .map_or(self.hides(role, step), |it| it.is_hidden);
+        let is_hidden = self.occupants.hides_client(nick, role, step);
         let presence = self.shown_to_others(from, stanza, is_hidden, step);
 
         // `before` is the presence that the others already know for this nickname. It does not
@@ -318,7 +316,7 @@ impl Room {
         // The stored subject names its real author in an internal element, which
         // only the room reads.
         message.remove(Facts::AUTHOR, |child| child.has_ns(ns::AUTHOR));
-        if !self.sees_jids(Role::None) {
+        if self.config.is_anonymous() {
             // Replaces real addresses in `<delay/>` elements. The room may have become anonymous
             // since the subject was set.
             hide_stamps(&mut message);
@@ -333,15 +331,6 @@ impl Room {
         match self.subject.at {
             Some(at) => message.with(&delay(&self.address, at)),
             None => message,
-        }
-    }
-
-    /// The status codes that describe the room to a new occupant.
-    fn room_codes(&self) -> Vec<u16> {
-        if self.config.whois == Whois::Anyone {
-            vec![100]
-        } else {
-            vec![]
         }
     }
 
@@ -448,7 +437,9 @@ impl Room {
         // A presence beyond the rate limit waits (`delayed_presence.rs`), because an error
         // would tell the client that it is not in the room any more. If one waits already,
         // this one replaces it.
-        if self.has_delayed_presence(from) || self.charge_presence(from, step).is_err() {
+        if DelayedPresence::is_waiting(&self.features, from)
+            || self.charge_presence(from, step).is_err()
+        {
             self.delay_presence(from, stanza, step)
         } else {
             self.show_update(from, stanza, step)
@@ -463,7 +454,7 @@ impl Room {
         step: &mut Step<'_, Self>,
     ) {
         // A hidden occupant becomes visible if there is space now, or if it has become a moderator.
-        if let Some(nick) = Self::addressee(stanza) {
+        if let Some(nick) = addressee(stanza) {
             self.reveal(nick, step);
         }
 
@@ -514,7 +505,7 @@ impl Room {
         let x = stanza.child("x", ns::MUC);
         let versions = self.send_affiliations(x.as_ref(), &occupant, from, step);
         let notice = Notice {
-            own_codes: self.room_codes(),
+            own_codes: room_codes(&self.config),
             versions,
             ..plain
         };
@@ -540,7 +531,7 @@ impl Room {
         is_hidden: bool,
         env: &Env<'_>,
     ) -> Stanza {
-        if is_hidden || self.is_presence_reserve_used(env) {
+        if is_hidden || self.occupants.is_presence_reserve_used(env) {
             return Stanza::presence(PresenceType::Available);
         }
 
@@ -626,6 +617,15 @@ impl Room {
         };
         self.send_presence(&new, &new.shown().presence, &notice, Audience::Others, step);
         self.send_presence(&new, &new.shown().presence, &notice, Audience::Own, step);
+    }
+}
+
+/// The status codes that describe the room to a new occupant.
+fn room_codes(config: &Config) -> Vec<u16> {
+    if config.whois == Whois::Anyone {
+        vec![100]
+    } else {
+        vec![]
     }
 }
 

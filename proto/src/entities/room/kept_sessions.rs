@@ -123,10 +123,9 @@ impl Room {
             self.set_restored(&jid, !step.options.is_here(&jid), step);
 
             let role = affiliation.default_role(&self.config);
-            let other_device = self.occupants.by_nickname(occupant.resource().as_str());
-            // In a very large room a new occupant is hidden: it exchanges no
-            // presence (`hidden.rs`).
-            let is_hidden = other_device.map_or(self.hides(role, step), |it| it.is_hidden);
+            let is_hidden = self
+                .occupants
+                .hides_client(occupant.resource().as_str(), role, step);
             let sessions = vec![OccupantSession {
                 jid,
                 presence: Stanza::presence(PresenceType::Available),

@@ -18,7 +18,7 @@ use super::affiliations::{Affiliation, Role};
 use super::broadcast::deliver;
 use super::occupants::{Occupant, OccupantSession, Occupants};
 use super::session_records::{Record, SessionRecords};
-use super::{Change, Room};
+use super::{Change, Room, addressee};
 use crate::entities::machine::{Env, Machine, Step};
 use crate::model::accounts::references::is_local;
 use crate::model::authorization::Requester;
@@ -233,7 +233,7 @@ impl Room {
         // These are messages to all occupants and private messages. `addressee` is
         // the nickname in `to`.
         let is_for_occupants = kind == MessageType::Groupchat
-            || kind != MessageType::Error && Self::addressee(&stanza).is_some();
+            || kind != MessageType::Error && addressee(&stanza).is_some();
         let Some(occupant) = self.lost_sender(&stanza, step).filter(|_| is_for_occupants) else {
             return self.message(kind, stanza, step);
         };

@@ -17,12 +17,12 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::Room;
-use super::affiliations::{Affiliation, Role};
+use super::affiliations::Affiliation;
 use super::errors::{lists_full, not_inside};
 use super::join::{nickname, nickname_taken};
 use super::nick_index::NickIndex;
 use super::occupants::{Occupant, OccupantSession};
-use crate::entities::hooks::State;
+use crate::entities::hooks::{State, States};
 use crate::entities::machine::Step;
 use crate::model::accounts::references::is_local;
 use crate::model::authorization::Requester;
@@ -77,18 +77,29 @@ impl State for KeptNicks {
     }
 }
 
-impl Room {
-    fn all_kept_nicks(&self) -> impl Iterator<Item = (&BareJid, &Vec<String>)> {
-        self.features
-            .get::<KeptNicks>()
+impl KeptNicks {
+    /// All members and their nicknames, among the states of a room.
+    fn all(states: &States) -> impl Iterator<Item = (&BareJid, &Vec<String>)> {
+        states
+            .get::<Self>()
             .into_iter()
             .flat_map(|kept| &kept.by_user)
     }
 
-    fn kept_nicks(&self, user: &BareJid) -> Option<&Vec<String>> {
-        self.features.get::<KeptNicks>()?.by_user.get(user)
+    fn of<'a>(states: &'a States, user: &BareJid) -> Option<&'a Vec<String>> {
+        states.get::<Self>()?.by_user.get(user)
     }
 
+    fn users_of(&self, nick: &Nickname) -> &[BareJid] {
+        self.index.users(nick, || {
+            self.by_user
+                .iter()
+                .flat_map(|(user, nicks)| nicks.iter().map(move |it| (it.as_str(), user)))
+        })
+    }
+}
+
+impl Room {
     /// Whether the kept nicknames of this user still count. An entry can be outdated, because a
     /// membership through a shared group can end while the room is not loaded.
     fn may_keep_nicks(&self, user: &BareJid) -> bool {
@@ -97,24 +108,14 @@ impl Room {
 
     /// The members for whom the room keeps a nickname, or the room itself for a bot.
     pub(super) fn keepers_of(&self, nick: &Nickname) -> impl Iterator<Item = &BareJid> {
-        let all = || {
-            self.all_kept_nicks()
-                .flat_map(|(user, all)| all.iter().map(move |it| (it.as_str(), user)))
-        };
-
-        let users = self
-            .features
-            .get::<KeptNicks>()
-            .map(|kept| kept.index.users(nick, all));
-        users
-            .into_iter()
-            .flatten()
+        let kept = self.features.get::<KeptNicks>().into_iter();
+        kept.flat_map(move |kept| kept.users_of(nick))
             .filter(|user| self.may_keep_nicks(user))
     }
 
     /// The writes that store all nicknames.
     pub(super) fn kept_nick_writes(&self) -> impl Iterator<Item = Write> {
-        self.all_kept_nicks().map(|(user, nicks)| {
+        KeptNicks::all(&self.features).map(|(user, nicks)| {
             self.feature_write(
                 &format!("{}\n{user}", KeptNicks::NAME),
                 Some(json!(nicks).to_string()),
@@ -125,14 +126,15 @@ impl Room {
     /// Keeps a free nickname for a member, or for the bots.
     /// The caller has checked that the nickname is free.
     pub(super) fn keep_nick(&mut self, user: &BareJid, nick: &str, step: &mut Step<'_, Self>) {
-        if self
-            .kept_nicks(user)
+        if KeptNicks::of(&self.features, user)
             .is_some_and(|nicks| nicks.iter().any(|it| it == nick))
         {
             return;
         }
 
-        let mut nicks = self.kept_nicks(user).cloned().unwrap_or_default();
+        let mut nicks = KeptNicks::of(&self.features, user)
+            .cloned()
+            .unwrap_or_default();
         let nicks_max = if *user == self.address {
             BOT_NICKS_MAX
         } else {
@@ -150,14 +152,14 @@ impl Room {
 
     /// Keeps the nickname that an occupant has chosen, if the API manages that member.
     pub(super) fn keep_chosen_nick(&mut self, occupant: &Occupant, step: &mut Step<'_, Self>) {
-        if self.kept_nicks(&occupant.user).is_some() {
+        if KeptNicks::of(&self.features, &occupant.user).is_some() {
             self.keep_nick(&occupant.user, occupant.nick(), step);
         }
     }
 
     /// Frees the nicknames of a former member.
     pub(super) fn release_nicks(&mut self, user: &BareJid, step: &mut Step<'_, Self>) {
-        if self.kept_nicks(user).is_some() && *user != self.address {
+        if KeptNicks::of(&self.features, user).is_some() && *user != self.address {
             self.persist_field::<KeptNicks>(&(user.clone(), vec![]), user.as_str(), None, step);
         }
     }
@@ -183,21 +185,21 @@ impl Room {
             .map_or(0, |kept| kept.by_user.len());
         // The table of nicknames is full. It can still contain a former member of a shared group,
         // whose entry makes space.
-        if count > step.options.limits.room_affiliations_max && self.kept_nicks(user).is_none() {
-            let former = self
-                .all_kept_nicks()
-                .find(|(user, _)| !self.may_keep_nicks(user));
+        if count > step.options.limits.room_affiliations_max
+            && KeptNicks::of(&self.features, user).is_none()
+        {
+            let former =
+                KeptNicks::all(&self.features).find(|(user, _)| !self.may_keep_nicks(user));
             let former = former.ok_or_else(lists_full)?.0.clone();
             self.release_nicks(&former, step);
         }
 
-        let is_anonymous = !self.sees_jids(Role::None);
+        let is_anonymous = self.config.is_anonymous();
         let neutral = self.neutral_nick(user);
         let name = if is_anonymous { neutral.as_str() } else { name };
         let present = self.occupants.of_user(user).map(Occupant::nick);
         let registered = self.affiliations.nick_of(user);
-        let kept = self
-            .kept_nicks(user)
+        let kept = KeptNicks::of(&self.features, user)
             .and_then(|nicks| nicks.last())
             .map(String::as_str)
             .filter(|nick| is_anonymous || *nick != neutral);
@@ -243,8 +245,8 @@ impl Room {
 
         // `notified_count` is above 0 if the room sends notifications of messages
         // to absent members.
-        let is_of_app =
-            from.is_bare() || self.kept_nicks(&user).is_some() && self.notified_count(step) > 0;
+        let is_of_app = from.is_bare()
+            || KeptNicks::of(&self.features, &user).is_some() && self.notified_count(step) > 0;
         // `shows_content`: the user is in the room, administers it, or could enter it
         // without a password.
         if !is_of_app || !self.shows_content(&user, step) {

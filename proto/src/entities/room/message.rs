@@ -14,9 +14,10 @@ use super::affiliations::Role;
 use super::anonymity::hide_sender;
 use super::broadcast::deliver;
 use super::errors::{malformed, no_occupant, no_room, not_inside};
+use super::history::is_archivable;
 use super::join::nickname;
 use super::rules::groups_element;
-use super::{Change, Room, Stage, Subject};
+use super::{Change, Room, Stage, Subject, addressee};
 use crate::entities::events;
 use crate::entities::hooks::{RoomCx, RoomEvent, RoomFilter, Verdict};
 use crate::entities::machine::{Env, Machine, Step};
@@ -66,7 +67,7 @@ impl Room {
             self.open_with_defaults(step);
         }
 
-        if let Some(nick) = Self::addressee(&stanza).map(ToOwned::to_owned) {
+        if let Some(nick) = addressee(&stanza).map(ToOwned::to_owned) {
             return self.private_message(kind, stanza, &nick, step);
         }
         if kind == MessageType::Groupchat {
@@ -197,7 +198,7 @@ impl Room {
 
         if is_subject {
             let id = self.next_message_id(step.creation_date());
-            let is_kept = self.is_archivable(&said);
+            let is_kept = is_archivable(&said);
             self.mark(&mut said, author, is_kept.then_some(id), step);
             deliver(said.clone(), self.occupants.receivers(), step);
             self.add_to_history(&said, id, step);
@@ -262,7 +263,7 @@ impl Room {
     /// `author` is the element that identifies the occupant, as XML.
     pub fn publish(&mut self, mut said: Stanza, author: Option<String>, step: &mut Step<'_, Self>) {
         let id = self.next_message_id(step.creation_date());
-        let is_kept = self.is_archivable(&said);
+        let is_kept = is_archivable(&said);
         // Only a message that enters the history gets an id. A chat state, for example, does not.
         self.mark(&mut said, author, is_kept.then_some(id), step);
 
@@ -301,7 +302,7 @@ impl Room {
     /// The message as occupants get it, without elements that only the room can add.
     fn reflection(&self, mut stanza: Stanza) -> Stanza {
         stanza.to = None;
-        if !self.sees_jids(Role::None)
+        if self.config.is_anonymous()
             && let Some(sender) = self.sender(&stanza)
         {
             // Replaces the sender's real address in attributes by the occupant JID. Text stays.
@@ -353,7 +354,7 @@ impl Room {
         // An internal element names the real sender to the receiver's account, so that its block
         // list applies. `add_once` is for a receiver who must not learn the address.
         if let Some(from) = stanza.from.as_ref().filter(|_| target.user != sender.user) {
-            if self.sees_jids(target.role) {
+            if self.config.sees_jids(target.role) {
                 author::add(&mut private, from)
             } else {
                 author::add_once(&mut private, from, &target.user, step.options)

@@ -720,11 +720,6 @@ impl Room {
         self.occupants.by_nickname(nick)
     }
 
-    /// The nickname in the address of a stanza.
-    fn addressee(stanza: &Stanza) -> Option<&str> {
-        Some(stanza.to.as_ref()?.resource()?.as_str())
-    }
-
     /// Returns a destroyed room to the state of a room that does not exist.
     fn reset(&mut self) {
         self.exists = false;
@@ -740,4 +735,9 @@ impl Room {
         self.opens_at = None;
         self.invitations = Invitations::default();
     }
+}
+
+/// The nickname in the address of a stanza.
+fn addressee(stanza: &Stanza) -> Option<&str> {
+    Some(stanza.to.as_ref()?.resource()?.as_str())
 }

@@ -246,7 +246,7 @@ impl Room {
 
         if self.config.persistent && !old.persistent {
             // Messages can have arrived, or been replaced, while the store wrote the room.
-            let writes: Vec<_> = self.history_writes().collect();
+            let writes: Vec<_> = self.history.writes(&self.address).collect();
             if !writes.is_empty() {
                 step.persist(writes);
             }

@@ -18,8 +18,7 @@ use serde::{Deserialize, Serialize};
 use super::Room;
 use super::affiliations::{Affiliation, Role};
 use super::broadcast::{Audience, Notice, unavailable};
-use super::config::Whois;
-use super::occupants::{Occupant, OccupantSession};
+use super::occupants::{Occupant, OccupantSession, Occupants};
 use crate::entities::hooks::State;
 use crate::entities::machine::{ClusterTime, Step};
 
@@ -122,7 +121,7 @@ impl Room {
         let mut updates = updates
             .into_iter()
             .filter(|update| !update.occupant.is_hidden);
-        for change in updates.by_ref().take(self.changes_per_step()) {
+        for change in updates.by_ref().take(changes_per_step(&self.occupants)) {
             self.broadcast_change(&change, step);
         }
 
@@ -160,7 +159,10 @@ impl Room {
             return;
         };
 
-        let next = broadcasts.people.iter().take(self.changes_per_step());
+        let next = broadcasts
+            .people
+            .iter()
+            .take(changes_per_step(&self.occupants));
         let told = next
             .map(|(nick, gone)| self.broadcast_queued(nick, gone.as_ref(), step))
             .count();
@@ -174,10 +176,6 @@ impl Room {
             },
             step,
         );
-    }
-
-    pub(super) fn changes_per_step(&self) -> usize {
-        (STEP_PRESENCES / self.occupants.visible_session_count().max(1)).max(1)
     }
 
     /// Tells the other occupants about one change. They get unavailable presence if the occupant
@@ -240,7 +238,7 @@ impl Room {
                 );
                 // The queue does not record whether the occupant has just become a moderator, so
                 // each moderator gets the list with the real addresses.
-                if who.role == Role::Moderator && self.config.whois == Whois::Moderators {
+                if who.role == Role::Moderator && self.config.is_anonymous() {
                     self.show_addresses(who, step);
                 }
             }
@@ -290,4 +288,9 @@ impl Room {
             self.send_occupant_list(moderator, &session.jid, step);
         }
     }
+}
+
+/// The number of changes that one step may broadcast to these occupants.
+pub(super) fn changes_per_step(occupants: &Occupants) -> usize {
+    (STEP_PRESENCES / occupants.visible_session_count().max(1)).max(1)
 }

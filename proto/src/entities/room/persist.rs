@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use super::affiliations::{Affiliation, Entry};
 use super::broadcast::traced;
-use super::config::{Config, Whois};
+use super::config::Config;
 use super::history::History;
 use super::invite::Invitations;
 use super::kept_sessions::KeptSessions;
@@ -111,7 +111,7 @@ pub(super) fn listing_of(config: &Config, reach: Reach) -> Listing {
         description: short(&config.description),
         lang: short(&config.lang),
         is_open: !config.members_only && config.password.is_none(),
-        is_anonymous: config.whois == Whois::Moderators,
+        is_anonymous: config.is_anonymous(),
     }
 }
 
@@ -382,7 +382,7 @@ impl Room {
                 .iter()
                 .flat_map(|(user, entry)| self.entry_writes(user, Some(entry))),
         );
-        writes.extend(self.history_writes());
+        writes.extend(self.history.writes(&self.address));
 
         // These three states are stored with one field for each entry, and not as one JSON text.
         let states = self.features.to_json().filter(|(name, _)| {
@@ -394,13 +394,6 @@ impl Room {
         writes.extend(self.kept_nick_writes());
 
         writes
-    }
-
-    /// The writes that store the recent messages.
-    pub(super) fn history_writes(&self) -> impl Iterator<Item = Write> {
-        self.history
-            .iter()
-            .map(|entry| HISTORY.append(&self.address, entry.id, &entry.stanza))
     }
 
     /// The writes that remove the whole room.

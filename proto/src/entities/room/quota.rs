@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::affiliations::Affiliation;
 use super::{ROOMS, Room};
-use crate::entities::hooks::State;
+use crate::entities::hooks::{State, States};
 use crate::entities::machine::{Env, Step, store_error};
 use crate::model::authorization::Requester;
 use crate::stanza::{Condition, Stanza, StanzaError};
@@ -53,6 +53,13 @@ impl State for QuotaOwner {
 
     fn apply(&mut self, account: Option<BareJid>) {
         self.0 = account;
+    }
+}
+
+impl QuotaOwner {
+    /// The account, among the states of a room.
+    fn of(states: &States) -> Option<&BareJid> {
+        states.get::<Self>()?.0.as_ref()
     }
 }
 
@@ -178,30 +185,19 @@ impl Room {
 
     /// The room does not count for a later account with the address of this removed account.
     pub(super) fn stop_counting_for(&mut self, user: &BareJid, step: &mut Step<'_, Self>) {
-        if self
-            .features
-            .get::<QuotaOwner>()
-            .is_some_and(|counted| counted.0.as_ref() == Some(user))
-        {
+        if QuotaOwner::of(&self.features) == Some(user) {
             self.persist_state::<QuotaOwner>(&None, step);
         }
     }
 
     /// The write that counts this room.
     pub(super) fn quota_write(&self) -> Option<Write> {
-        Some(PERSISTENT_ROOMS.set(
-            self.features.get::<QuotaOwner>()?.0.as_ref()?,
-            &self.address,
-            &(),
-        ))
+        Some(PERSISTENT_ROOMS.set(QuotaOwner::of(&self.features)?, &self.address, &()))
     }
 
     /// The write after which this room does not count any more.
     pub(super) fn quota_release_write(&self) -> Option<Write> {
-        Some(PERSISTENT_ROOMS.remove(
-            self.features.get::<QuotaOwner>()?.0.as_ref()?,
-            &self.address,
-        ))
+        Some(PERSISTENT_ROOMS.remove(QuotaOwner::of(&self.features)?, &self.address))
     }
 }
 

@@ -10,10 +10,10 @@
 
 use jid::{FullJid, Jid};
 
-use super::Room;
 use super::anonymity::{hide_answerer, hide_sender};
 use super::errors::{no_occupant, not_inside};
 use super::occupants::Occupant;
+use super::{Room, addressee};
 use crate::entities::machine::Step;
 use crate::entities::pubsub::managed;
 use crate::model::author;
@@ -22,7 +22,7 @@ use crate::stanza::{Condition, ErrorType, IqType, Kind, Stanza};
 
 impl Room {
     /// An IQ to one of the occupants.
-    pub(super) fn relay(&mut self, kind: IqType, iq: Stanza, step: &mut Step<'_, Self>) {
+    pub(super) fn relay(&self, kind: IqType, iq: Stanza, step: &mut Step<'_, Self>) {
         match kind {
             IqType::Get | IqType::Set => self.relay_request(iq, step),
             IqType::Result | IqType::Error => self.relay_answer(iq, step),
@@ -31,7 +31,7 @@ impl Room {
 
     /// Forwards a request from one occupant to another, with the sender's occupant JID as `from`.
     /// The room answers a self-ping itself.
-    fn relay_request(&mut self, mut iq: Stanza, step: &mut Step<'_, Self>) {
+    fn relay_request(&self, mut iq: Stanza, step: &mut Step<'_, Self>) {
         let asks = |name: &str, ns: &str| {
             iq.payload
                 .as_ref()
@@ -50,8 +50,7 @@ impl Room {
             return step.refuse(&iq, refusal);
         };
 
-        let Some(target) = Self::addressee(&iq).and_then(|nick| self.occupants.by_nickname(nick))
-        else {
+        let Some(target) = addressee(&iq).and_then(|nick| self.occupants.by_nickname(nick)) else {
             return step.refuse(&iq, no_occupant());
         };
 
@@ -85,7 +84,7 @@ impl Room {
             id.insert_str(0, &self.id_prefix(session.as_str()));
         }
 
-        if !self.sees_jids(target.role) {
+        if !self.config.sees_jids(target.role) {
             hide_sender(&mut iq, &sender.user, &sender.jid);
         } else if let Some(from) = iq.from.clone() {
             // An internal element names the real sender, so that the receiver's block list applies.
@@ -102,9 +101,8 @@ impl Room {
 
     /// Returns an answer to the client that sent the request, with the original id. An answer that
     /// matches no occupants is dropped.
-    fn relay_answer(&mut self, mut iq: Stanza, step: &mut Step<'_, Self>) {
-        let Some(requester) =
-            Self::addressee(&iq).and_then(|nick| self.occupants.by_nickname(nick))
+    fn relay_answer(&self, mut iq: Stanza, step: &mut Step<'_, Self>) {
+        let Some(requester) = addressee(&iq).and_then(|nick| self.occupants.by_nickname(nick))
         else {
             return;
         };
@@ -136,7 +134,7 @@ impl Room {
         iq.to = Some(session.into());
         iq.id = Some(id.into());
 
-        if !self.sees_jids(requester.role) && requester.user != answerer.user {
+        if !self.config.sees_jids(requester.role) && requester.user != answerer.user {
             hide_answerer(&mut iq, &answerer.user, &answerer.jid, step);
         }
 

@@ -186,7 +186,7 @@ impl Room {
             let is_visible = |list| {
                 list == Affiliation::None
                     // `|| true` says that the reader is in the room.
-                    || self.is_list_visible(list, occupant.affiliation, || true)
+                    || self.config.is_list_visible(list, occupant.affiliation, || true)
             };
             is_visible(Affiliation::Member) && is_visible(old) && is_visible(new)
         };
