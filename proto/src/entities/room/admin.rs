@@ -496,14 +496,7 @@ impl Room {
                     ..Notice::default()
                 };
 
-                let affiliation = occupant.affiliation;
-                updates.push(self.set_affiliation_and_role(
-                    occupant,
-                    affiliation,
-                    role,
-                    notice,
-                    step,
-                ));
+                updates.push(self.set_role(occupant, role, notice, step));
                 None
             }
             Item::Affiliation { user, reason, .. } => {
@@ -598,7 +591,7 @@ impl Room {
     /// removed, and so is a non-member who needs an invitation.
     pub(super) fn reaffiliate(
         &mut self,
-        occupant: Occupant,
+        mut occupant: Occupant,
         now: Affiliation,
         notice: Notice,
         step: &mut Step<'_, Self>,
@@ -623,15 +616,16 @@ impl Room {
             codes: code.into_iter().collect(),
             ..notice
         };
-        self.set_affiliation_and_role(occupant, now, role, notice, step)
+        occupant.affiliation = now;
+        self.set_role(occupant, role, notice, step)
     }
 
-    /// Changes affiliation and role of an occupant, and tells that occupant. Without a role the
-    /// occupant is removed. The caller passes the result to `announce`, which tells the others.
-    pub(super) fn set_affiliation_and_role(
+    /// Gives an occupant this role and the affiliation in `occupant`, and tells that occupant.
+    /// Without a role the occupant is removed. The caller passes the result to `announce`, which
+    /// tells the others.
+    pub(super) fn set_role(
         &mut self,
         mut occupant: Occupant,
-        affiliation: Affiliation,
         role: Role,
         notice: Notice,
         step: &mut Step<'_, Self>,
@@ -639,14 +633,13 @@ impl Room {
         // The configuration can exclude whole roles from the broadcast of presence.
         let was_shown = self.config.broadcasts(occupant.role);
         let gains_real_jids = !self.config.sees_jids(occupant.role) && self.config.sees_jids(role);
-        occupant.affiliation = affiliation;
         occupant.role = role;
 
         if role == Role::None {
             self.remove(&occupant, &notice, step);
         } else {
             self.commit(
-                Change::AffiliationAndRole(occupant.nick().to_owned(), affiliation, role),
+                Change::AffiliationAndRole(occupant.nick().to_owned(), occupant.affiliation, role),
                 step,
             );
             self.send_presence(

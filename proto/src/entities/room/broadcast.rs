@@ -131,6 +131,32 @@ impl Room {
         }
     }
 
+    /// Sends the presence of an occupant to the others, and then to its own connections.
+    pub(super) fn send_presence_to_all(
+        &self,
+        who: &Occupant,
+        presence: &Stanza,
+        notice: &Notice,
+        step: &mut Step<'_, Self>,
+    ) {
+        self.send_presence(who, presence, notice, Audience::Others, step);
+        self.send_presence(who, presence, notice, Audience::Own, step);
+    }
+
+    /// Sends the presence of the entering connection `from` to everybody else. That connection gets
+    /// its own presence later, after the list of occupants.
+    pub(super) fn send_join_presence(
+        &self,
+        who: &Occupant,
+        presence: &Stanza,
+        from: &FullJid,
+        step: &mut Step<'_, Self>,
+    ) {
+        let notice = Notice::default();
+        self.send_presence(who, presence, &notice, Audience::Others, step);
+        self.send_presence(who, presence, &notice, Audience::OwnExcept(from), step);
+    }
+
     /// Tells the others that an occupant is gone. The occupant is still in the room, but its new
     /// role hides its presence.
     pub(super) fn hide(&self, occupant: &Occupant, step: &mut Step<'_, Self>) {

@@ -246,20 +246,7 @@ impl Room {
             .as_ref()
             .is_none_or(|before| differs(before, &presence))
         {
-            self.send_presence(
-                &occupant,
-                &presence,
-                &Notice::default(),
-                Audience::Others,
-                step,
-            );
-            self.send_presence(
-                &occupant,
-                &presence,
-                &Notice::default(),
-                Audience::OwnExcept(from),
-                step,
-            );
+            self.send_join_presence(&occupant, &presence, from, step);
         }
 
         // Sends the affiliation lists, if the client asks for them (XEP-0463).
@@ -478,25 +465,11 @@ impl Room {
 
         if !again {
             // The room answers also if nothing changed, because the client may wait for the answer.
-            self.send_presence(&occupant, &presence, &plain, Audience::Others, step);
-            return self.send_presence(&occupant, &presence, &plain, Audience::Own, step);
+            return self.send_presence_to_all(&occupant, &presence, &plain, step);
         }
 
         if changes {
-            self.send_presence(
-                &occupant,
-                &presence,
-                &Notice::default(),
-                Audience::Others,
-                step,
-            );
-            self.send_presence(
-                &occupant,
-                &presence,
-                &Notice::default(),
-                Audience::OwnExcept(from),
-                step,
-            );
+            self.send_join_presence(&occupant, &presence, from, step);
         }
 
         // The client gets the whole occupant list now, so a list from before a restart of the room
@@ -588,8 +561,7 @@ impl Room {
             nick: Some(nick.to_owned()),
             ..Notice::default()
         };
-        self.send_presence(&old, &unavailable(), &notice, Audience::Others, step);
-        self.send_presence(&old, &unavailable(), &notice, Audience::Own, step);
+        self.send_presence_to_all(&old, &unavailable(), &notice, step);
 
         self.commit(Change::Renamed(old.nick().to_owned(), jid.clone()), step);
         self.commit(
@@ -615,8 +587,7 @@ impl Room {
             id: stanza.id.clone(),
             ..Notice::default()
         };
-        self.send_presence(&new, &new.shown().presence, &notice, Audience::Others, step);
-        self.send_presence(&new, &new.shown().presence, &notice, Audience::Own, step);
+        self.send_presence_to_all(&new, &new.shown().presence, &notice, step);
     }
 }
 

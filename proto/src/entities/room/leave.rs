@@ -176,20 +176,7 @@ impl Room {
         // The others saw the presence of the connection that has left. They now get that
         // of a remaining one.
         if occupant.shown().jid == *session {
-            self.send_presence(
-                &rest,
-                &rest.shown().presence,
-                &Notice::default(),
-                Audience::Others,
-                step,
-            );
-            self.send_presence(
-                &rest,
-                &rest.shown().presence,
-                &Notice::default(),
-                Audience::Own,
-                step,
-            );
+            self.send_presence_to_all(&rest, &rest.shown().presence, &Notice::default(), step);
         }
     }
 
@@ -215,7 +202,7 @@ impl Room {
 
     /// Removes an occupant with all its connections, and tells only that occupant.
     ///
-    /// `set_affiliation_and_role` calls this when an occupant loses its role, for example by a
+    /// `set_role` calls this when an occupant loses its role, for example by a
     /// kick, a ban or the loss of a required membership. The other occupants are told later, by
     /// `announce`. The presence goes to the connections in `occupant`, which is a copy, so the
     /// removal does not change its receivers.

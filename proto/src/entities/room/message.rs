@@ -197,12 +197,7 @@ impl Room {
         }
 
         if is_subject {
-            let id = self.next_message_id(step.creation_date());
-            let is_kept = is_archivable(&said);
-            self.mark(&mut said, author, is_kept.then_some(id), step);
-            deliver(said.clone(), self.occupants.receivers(), step);
-            self.add_to_history(&said, id, step);
-            events::rooms::on_message(self, &said, is_kept.then_some(id), None, step);
+            self.distribute(&mut said, author, step);
 
             // The stored subject names its real author, because the operator's delivery rules can
             // hide it from later occupants who are separated from that author.
@@ -262,14 +257,7 @@ impl Room {
     /// Sends a message of an occupant or of the room to all occupants, and adds it to the history.
     /// `author` is the element that identifies the occupant, as XML.
     pub fn publish(&mut self, mut said: Stanza, author: Option<String>, step: &mut Step<'_, Self>) {
-        let id = self.next_message_id(step.creation_date());
-        let is_kept = is_archivable(&said);
-        // Only a message that enters the history gets an id. A chat state, for example, does not.
-        self.mark(&mut said, author, is_kept.then_some(id), step);
-
-        deliver(said.clone(), self.occupants.receivers(), step);
-        self.add_to_history(&said, id, step);
-        events::rooms::on_message(self, &said, is_kept.then_some(id), None, step);
+        let is_kept = self.distribute(&mut said, author, step);
         self.notify_features(
             &RoomEvent::MessageSent {
                 message: &said,
@@ -277,6 +265,25 @@ impl Room {
             },
             step,
         );
+    }
+
+    /// Marks a message or a new subject, and passes it to the occupants, the history and the
+    /// receivers of events. Returns whether the history keeps it.
+    fn distribute(
+        &mut self,
+        said: &mut Stanza,
+        author: Option<String>,
+        step: &mut Step<'_, Self>,
+    ) -> bool {
+        let id = self.next_message_id(step.creation_date());
+        let is_kept = is_archivable(said);
+        // Only a message that enters the history gets an id. A chat state, for example, does not.
+        self.mark(said, author, is_kept.then_some(id), step);
+
+        deliver(said.clone(), self.occupants.receivers(), step);
+        self.add_to_history(said, id, step);
+        events::rooms::on_message(self, said, is_kept.then_some(id), None, step);
+        is_kept
     }
 
     /// Adds the element that identifies the author, and the id in the history (XEP-0359). Ids that

@@ -269,15 +269,8 @@ impl Room {
 
         let mut updates = Vec::new();
         for occupant in excluded {
-            let affiliation = occupant.affiliation;
             let notice = Notice::codes(&[322]);
-            updates.push(self.set_affiliation_and_role(
-                occupant,
-                affiliation,
-                Role::None,
-                notice,
-                step,
-            ));
+            updates.push(self.set_role(occupant, Role::None, notice, step));
         }
 
         if !updates.is_empty() {
@@ -289,7 +282,6 @@ impl Room {
     fn adapt_occupants(&mut self, old: &Config, step: &mut Step<'_, Self>) {
         let mut updates = Vec::new();
         for (occupant, role) in affected(&self.occupants, old, &self.config) {
-            let affiliation = occupant.affiliation;
             let was_shown = old.broadcasts(occupant.role);
             let change = if role == occupant.role {
                 OccupantUpdate::of(occupant, was_shown)
@@ -297,15 +289,9 @@ impl Room {
                 // `Role::None` removes the occupant. Status 322 says that the room has
                 // become members-only.
                 let codes: &[u16] = if role == Role::None { &[322] } else { &[] };
-                self.set_affiliation_and_role(
-                    occupant,
-                    affiliation,
-                    role,
-                    Notice::codes(codes),
-                    step,
-                )
+                self.set_role(occupant, role, Notice::codes(codes), step)
             };
-            // `set_affiliation_and_role` judges `was_shown` by the new configuration, so the value
+            // `set_role` judges `was_shown` by the new configuration, so the value
             // for the old one replaces it.
             updates.push(OccupantUpdate {
                 was_shown,

@@ -202,14 +202,7 @@ impl Room {
                     reason: Some(decision.reason().into()),
                     ..Notice::codes(&[307])
                 };
-                let affiliation = occupant.affiliation;
-                updates.push(self.set_affiliation_and_role(
-                    occupant,
-                    affiliation,
-                    Role::None,
-                    notice,
-                    step,
-                ));
+                updates.push(self.set_role(occupant, Role::None, notice, step));
             }
         }
 

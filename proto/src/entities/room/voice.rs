@@ -116,15 +116,8 @@ impl Room {
         };
 
         if visitor.role == Role::Visitor {
-            let affiliation = visitor.affiliation;
             // This tells the visitor, and `announce` tells the others.
-            let updates = self.set_affiliation_and_role(
-                visitor,
-                affiliation,
-                Role::Participant,
-                Notice::default(),
-                step,
-            );
+            let updates = self.set_role(visitor, Role::Participant, Notice::default(), step);
             self.announce(vec![updates], step);
         }
     }
