@@ -202,10 +202,10 @@ impl Room {
 
     /// Removes an occupant with all its connections, and tells only that occupant.
     ///
-    /// `set_role` calls this when an occupant loses its role, for example by a
-    /// kick, a ban or the loss of a required membership. The other occupants are told later, by
-    /// `announce`. The presence goes to the connections in `occupant`, which is a copy, so the
-    /// removal does not change its receivers.
+    /// `set_role` calls this when an occupant loses its role, for example by a kick, a ban or the
+    /// loss of a required membership. The other occupants are told later, by `announce`. The
+    /// presence goes to the connections in `occupant`, which is a copy, so the removal does not
+    /// change its receivers.
     pub(super) fn remove(
         &mut self,
         occupant: &Occupant,

@@ -8,6 +8,10 @@
 //! new room is locked (`unlock.rs`). While the store writes a change of the configuration or the
 //! affiliations, further such requests wait (`persist.rs`).
 //!
+//! A part that owns fields has its own type: `AffiliationLists`, `Occupants`, `History`,
+//! `Invitations`, [`Budget`], `Granted`, `UserClasses` and `PendingStoreRequests`. A method belongs
+//! to `Room` if it joins several parts or commits a change.
+//!
 //! The room numbers its events for [each journal](crate::events::journal), and stores the head,
 //! which identifies the newest one.
 

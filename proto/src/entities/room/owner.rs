@@ -291,8 +291,8 @@ impl Room {
                 let codes: &[u16] = if role == Role::None { &[322] } else { &[] };
                 self.set_role(occupant, role, Notice::codes(codes), step)
             };
-            // `set_role` judges `was_shown` by the new configuration, so the value
-            // for the old one replaces it.
+            // `set_role` judges `was_shown` by the new configuration, so the value for the old one
+            // replaces it.
             updates.push(OccupantUpdate {
                 was_shown,
                 ..change

@@ -73,8 +73,8 @@ impl UserClasses {
             .chain(self.unchecked.iter().filter(move |user| counts(user)))
     }
 
-    /// Takes the users who need a check. In a new generation these are all occupants, and the result
-    /// also has their former classes. `None`: no check is due.
+    /// Takes the users who need a check. In a new generation these are all occupants, and the
+    /// result also has their former classes. `None`: no check is due.
     fn take_unchecked(
         &mut self,
         generation: u64,

@@ -149,7 +149,7 @@ impl Room {
     /// The users who are members only through groups, up to `limits.room_affiliations_max`.
     pub(super) fn granted_members(&self) -> BTreeSet<&BareJid> {
         let is_listed = |user: &&BareJid| {
-            !self.affiliations.contains(*user)
+            !self.affiliations.contains(user)
                 && self.listed_affiliation(user) == Affiliation::Member
         };
 
