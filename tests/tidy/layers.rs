@@ -357,15 +357,7 @@ const SITES_LAYERS: &[&str] = &[
 
 #[test]
 fn the_layers_of_sites_import_in_one_direction() {
-    // The one exception: the links report their events to the site that owns them.
-    let exception = "use crate::local_site::LocalSite;";
-    let mut files = server_sources();
-    let (_, links) = files
-        .iter_mut()
-        .find(|(name, _)| name == "actors/sites/src/links/mod.rs")
-        .unwrap();
-    *links = links.replace(exception, "");
-
+    let files = server_sources();
     check_layers(&files, "actors/sites/src/", SITES_LAYERS, &["lib.rs"]);
 }
 

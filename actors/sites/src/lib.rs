@@ -13,8 +13,8 @@
 //! - [`Homes`]: the registry of homes, and moves.
 //! - The module `inbox`: the receiving end of the logs.
 //!
-//! Only the links call later parts, when a connection or a table arrives or changes. They do so
-//! through [`LocalSite`], in `local_site/handlers.rs`.
+//! The links report new connections and tables through the trait `LinkEvents`. [`LocalSite`]
+//! implements it in `local_site/handlers.rs`, and passes each event to the parts that need it.
 
 mod copy;
 mod error;

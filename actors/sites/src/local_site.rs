@@ -4,7 +4,7 @@ pub(crate) mod administration;
 mod handlers;
 
 use std::any::Any;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -83,7 +83,7 @@ impl HasSite for System {
 
 impl LocalSite {
     pub(crate) fn attach(context: &Arc<NodeContext>) -> Arc<Self> {
-        let site = Arc::new_cyclic(|site| {
+        let site = Arc::new_cyclic(|site: &Weak<Self>| {
             let links = Arc::new(Links::new(context, site.clone()));
             let retries = RetryQueues::new(context.sites.retries_full.clone());
             let logs = Arc::new(Logs::new(context, links.clone(), retries));

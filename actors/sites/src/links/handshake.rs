@@ -276,9 +276,9 @@ impl Links {
         in_time(write_json(&mut secured.stream, &acceptance)).await?;
 
         if let Ok(purpose) = purpose
-            && let Some(local) = self.local.upgrade()
+            && let Some(events) = self.events.upgrade()
         {
-            local.on_site_connection(purpose, self.established(secured, &theirs));
+            events.on_site_connection(purpose, self.established(secured, &theirs));
         }
         Ok(())
     }

@@ -6,6 +6,7 @@
 
 pub(crate) mod connections;
 mod dial;
+pub(crate) mod events;
 pub(crate) mod frames;
 pub(crate) mod handshake;
 mod multiplexer;
@@ -32,11 +33,11 @@ use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::{Instant, sleep};
 
 use self::connections::Purpose;
+use self::events::LinkEvents;
 use self::handshake::{ConnectError, HandshakeLimits};
 use self::multiplexer::RequestQueue;
 use self::table::ReportLinks;
 use self::tls::{SiteJoinRequest, SiteTls};
-use crate::local_site::LocalSite;
 
 // queue: Connections to other sites | one for requests, and one for each outbox | – | {REDIAL} | The link is down after {DOWN_AFTER}.
 
@@ -56,7 +57,7 @@ crate::parts::part! {
     /// The links of this node, and everything that new connections need. Without sites it is empty.
     pub struct Links(
         /// The receiver of connections and events. It is gone when the node has stopped.
-        local: Weak<LocalSite>
+        events: Weak<dyn LinkEvents>
     )
     uses cluster, executors, lifecycle, membership, options, providers, requests, settings_outdated, sites,
         storage, tasks {
@@ -169,8 +170,8 @@ impl SiteLink {
             tracing::info!(site = self.name, "the link to a site is up again")
         }
 
-        if let Some(local) = links.local.upgrade() {
-            local.on_link_change(self.site, is_down);
+        if let Some(events) = links.events.upgrade() {
+            events.on_link_change(self.site, is_down);
         }
     }
 

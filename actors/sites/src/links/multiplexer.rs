@@ -316,9 +316,9 @@ impl AskingSide<'_> {
             self.link.record_answer(self.links, sent_at.elapsed());
 
             if number == 0
-                && let Some(local) = self.links.local.upgrade()
+                && let Some(events) = self.links.events.upgrade()
             {
-                local.on_site_connected(self.link.site);
+                events.on_site_connected(self.link.site);
             }
 
             // The store must not delay heartbeats. After a failure, the next answer
@@ -433,7 +433,7 @@ impl Links {
     /// the connection fails.
     async fn answer_until_failure(self: &Arc<Self>, connection: SiteConnection) -> io::Result<()> {
         let peer = connection.peer;
-        let Some(local) = self.local.upgrade() else {
+        let Some(events) = self.events.upgrade() else {
             return Ok(());
         };
 
@@ -467,7 +467,7 @@ impl Links {
                         .permits
                         .clone()
                         .try_acquire_many_owned(bytes.div_ceil(PERMIT_BYTES) as u32);
-                    let outcome = match (local.on_site_request(peer, name, body), permit) {
+                    let outcome = match (events.on_site_request(peer, name, body), permit) {
                         (None, _) => Outcome::Unsupported,
                         (_, Err(_)) => Outcome::Failed(BUSY.into()),
                         (Some(work), Ok(permit)) => {

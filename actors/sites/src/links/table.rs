@@ -125,8 +125,8 @@ impl Links {
 
         let links = self.clone();
         self.executors[0].run(move || {
-            if let Some(local) = links.local.upgrade() {
-                local.on_site_table();
+            if let Some(events) = links.events.upgrade() {
+                events.on_site_table();
             }
         });
     }
@@ -189,9 +189,9 @@ impl Links {
             _ => {
                 let is_replaying = is_primary
                     && self
-                        .local
+                        .events
                         .upgrade()
-                        .is_some_and(|local| local.is_replaying());
+                        .is_some_and(|events| events.is_replaying());
                 ours.credible(theirs, from, is_replaying, is_proven)
             }
         };

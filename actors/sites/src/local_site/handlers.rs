@@ -11,6 +11,7 @@ use super::LocalSite;
 use crate::homes::Homes;
 use crate::inbox::notices::NoticeHandler;
 use crate::links::connections::Purpose;
+use crate::links::events::LinkEvents;
 use crate::repair::Repairs;
 
 /// Registers the requests of other sites, and those that the nodes of a site send to each other.
@@ -74,14 +75,8 @@ pub(super) fn notices(homes: &Arc<Homes>, repairs: &Arc<Repairs>) -> Vec<NoticeH
     ]
 }
 
-/// Everything that the links call in later parts.
-impl LocalSite {
-    /// Passes on a connection that another site has opened, on the thread that will run it.
-    pub(crate) fn on_site_connection(
-        self: &Arc<Self>,
-        purpose: Purpose,
-        connection: SiteConnection,
-    ) {
+impl LinkEvents for LocalSite {
+    fn on_site_connection(&self, purpose: Purpose, connection: SiteConnection) {
         match purpose {
             Purpose::Requests => self.links.answer_site_requests(connection),
             Purpose::Log(partition) => {
@@ -91,28 +86,22 @@ impl LocalSite {
         }
     }
 
-    /// Runs on each node that has received another table of sites, and at the start
-    /// of a node of a site.
-    pub(crate) fn on_site_table(self: &Arc<Self>) {
+    fn on_site_table(&self) {
         self.homes.start_homes();
         self.copy.start_copy();
         self.repairs.repair_after_site_table();
     }
 
-    /// Runs on each node when it has connected to a site: after its own start, and after
-    /// every interruption.
-    pub(crate) fn on_site_connected(self: &Arc<Self>, site: SiteId) {
+    fn on_site_connected(&self, site: SiteId) {
         self.homes.compare_homes_with(site);
         self.copy.refresher.request(Some("".into()));
     }
 
-    /// Runs on each node whose link to a site has gone down, or is up again.
-    pub(crate) fn on_link_change(&self, site: SiteId, is_down: bool) {
+    fn on_link_change(&self, site: SiteId, is_down: bool) {
         self.repairs.repair_after_link_change(site, is_down);
     }
 
-    /// See [`Homes::answer_site`].
-    pub(crate) fn on_site_request(
+    fn on_site_request(
         &self,
         from: SiteId,
         name: String,
@@ -121,8 +110,7 @@ impl LocalSite {
         self.homes.answer_site(from, name, body)
     }
 
-    /// See [`Homes::is_replaying`].
-    pub(crate) fn is_replaying(&self) -> bool {
+    fn is_replaying(&self) -> bool {
         self.homes.is_replaying()
     }
 }
