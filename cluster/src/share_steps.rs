@@ -151,10 +151,8 @@ impl ShareSteps {
         let all = |holds: &dyn Fn(Load) -> bool| {
             owners(status).all(|seen| seen.load().is_some_and(holds))
         };
-        // Each owner reports by gossip that all its entities have replicas in this view, and
-        // that no slot is still moving to it. `keeps_up` means that its users and new
-        // clients do not wait.
-        let is_complete = all(&|load| load.is_replicated(status.epoch) && load.arriving == 0);
+        // `keeps_up` means that the users and the new clients of an owner do not wait.
+        let is_complete = all(&|load| load.is_settled(status.epoch));
         let age = self.age(share, now);
         age >= STEP_TIME_MAX || (is_complete && (age >= PAUSE_MAX || all(&|load| load.keeps_up())))
     }

@@ -88,6 +88,12 @@ impl Load {
     pub fn is_replicated(&self, epoch: Epoch) -> bool {
         self.epoch >= epoch && self.lacking == 0
     }
+
+    /// Whether the node [has its replicas](Self::is_replicated) in the view of that epoch, and no
+    /// slot is still moving to it.
+    pub fn is_settled(&self, epoch: Epoch) -> bool {
+        self.is_replicated(epoch) && self.arriving == 0
+    }
 }
 
 /// The phase of a node's life.
@@ -252,6 +258,20 @@ mod tests {
             !load(6, 0).is_replicated(Epoch(7)),
             "by the view before it lacked none"
         );
+    }
+
+    #[test]
+    fn a_node_is_settled_only_with_all_its_slots_and_replicas() {
+        let load = |arriving, lacking| Load {
+            epoch: Epoch(7),
+            arriving,
+            lacking,
+            ..Load::default()
+        };
+        assert!(load(0, 0).is_settled(Epoch(7)));
+        assert!(!load(0, 0).is_settled(Epoch(8)));
+        assert!(!load(1, 0).is_settled(Epoch(7)));
+        assert!(!load(0, 1).is_settled(Epoch(7)));
     }
 
     #[test]

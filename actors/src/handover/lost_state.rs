@@ -14,7 +14,6 @@ use muster_proto::machine::{Input, LostAddresses};
 use muster_proto::session::Session;
 
 use super::HandoverDriver;
-use super::recovery::is_settled;
 use crate::delivery::completion::DeliveryContext;
 use crate::message::call::Call;
 use crate::message::{LostState, NodeMessage};
@@ -84,7 +83,7 @@ impl HandoverDriver<'_> {
             .is_some_and(Member::is_active);
 
         if !is_active
-            || !is_settled(own, table.epoch())
+            || !own.is_settled(table.epoch())
             || lacks_backup_nodes(&table)
             || self
                 .handovers

@@ -15,7 +15,7 @@ use std::time::Duration;
 use jid::BareJid;
 use muster_cluster::handover::Transfer;
 use muster_cluster::map::{HashMap, HashSet};
-use muster_cluster::{Epoch, Incarnation, Load, Role, Slot, reached};
+use muster_cluster::{Epoch, Incarnation, Role, Slot, reached};
 
 use super::HandoverDriver;
 use crate::kinds::KindId;
@@ -31,13 +31,8 @@ use crate::state::replicas::{EntityName, slot_of};
 /// [`muster_cluster::ReplicaSet`].
 const UNCLAIMED_TIME_MAX: Duration = Duration::from_secs(120);
 
-/// Whether a node had all its entities and replicas in the view of that epoch, by this report.
-pub(crate) fn is_settled(load: Load, epoch: Epoch) -> bool {
-    load.is_replicated(epoch) && load.arriving == 0
-}
-
 impl HandoverDriver<'_> {
-    /// Those of these nodes whose last gossip satisfies [`is_settled`].
+    /// Those of these nodes whose last gossip satisfies [`muster_cluster::Load::is_settled`].
     pub(super) fn settled_nodes(
         &self,
         nodes: &HashSet<Incarnation>,
@@ -51,7 +46,7 @@ impl HandoverDriver<'_> {
             .members
             .into_iter()
             .filter_map(|member| member.gossip);
-        let settled = reports.filter(|it| is_settled(it.load, epoch));
+        let settled = reports.filter(|it| it.load.is_settled(epoch));
         settled
             .map(|it| it.incarnation)
             .filter(|node| nodes.contains(node))

@@ -20,7 +20,6 @@ use super::System;
 use super::close_queue::{CloseQueue, Peers, STEP};
 use crate::connection::registry::SocketRegistry;
 use crate::handover::lost_state::lacks_backup_nodes;
-use crate::handover::recovery::is_settled;
 use crate::state::lifecycle::Stage;
 
 /// Interval of log lines during a drain.
@@ -260,9 +259,7 @@ impl System {
                 .table()
                 .member_of(membership.me())
                 .map(|member| member.state);
-            // `is_settled` means that the owner has a replica of each entity in this view, and that
-            // no slot is still moving to it.
-            let is_needed = !self.all_owners_report(|load| is_settled(load, membership.epoch()));
+            let is_needed = !self.all_owners_report(|load| load.is_settled(membership.epoch()));
             if !is_needed || state != Some(State::Draining) || self.context.is_fenced() {
                 return false;
             }

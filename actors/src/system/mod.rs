@@ -52,6 +52,7 @@ use muster_cluster::{
 use muster_proto::domains::DomainRef;
 use muster_proto::hooks::{Feature, Features};
 use muster_proto::invitations::{Invitation, Token};
+use muster_proto::machine::millis;
 use muster_proto::options::{Domain, Options};
 use muster_proto::room::Room;
 use muster_proto::stanza::StanzaError;
@@ -572,7 +573,7 @@ impl System {
         // Only the start waits for slots and replicas. Later handovers do not
         // make the node unready.
         if !self.context.lifecycle.settled.load(Ordering::Relaxed) {
-            if !self.is_settled() {
+            if !self.has_finished_start() {
                 return Err("starting: receiving slots and building replicas");
             }
             self.context
@@ -590,7 +591,9 @@ impl System {
 
     /// Whether all slots have arrived and all nodes have their replicas, or the time limit has
     /// passed. Then the next node may be stopped.
-    fn is_settled(&self) -> bool {
+    ///
+    /// Unlike [`Load::is_settled`], this ignores the slots that are still moving to other nodes.
+    fn has_finished_start(&self) -> bool {
         let status = self.cluster.status();
         let has_copies = |seen: &MemberStatus| {
             seen.gossip
@@ -911,7 +914,7 @@ impl System {
         let meter = &self.context.overload.load;
         let admission = &self.context.overload.admission;
         // With steps of 10 ms, gossip need not spread the jitter of an idle node.
-        let millis = |time: Duration| u64::try_from(time.as_millis() / 10 * 10).unwrap_or(u64::MAX);
+        let rounded_millis = |time: Duration| millis(time) / 10 * 10;
         let number = |count: usize| u64::try_from(count).unwrap_or(u64::MAX);
 
         let is_draining = self.context.lifecycle.is_draining();
@@ -935,8 +938,8 @@ impl System {
             lacking: number(self.context.repair.under_replicated_slots()),
             epoch: self.context.membership.epoch(),
             phase,
-            delay_millis: millis(meter.delay()),
-            admission_wait_millis: millis(meter.admission_wait()),
+            delay_millis: rounded_millis(meter.delay()),
+            admission_wait_millis: rounded_millis(meter.admission_wait()),
             utilization_percent: (meter.utilization() * 100.0) as u8,
             thread_millicores: (meter.thread_cores() * 1_000.0) as u16,
             arriving: number(self.context.handovers.arriving_count()),
