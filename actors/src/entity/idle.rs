@@ -85,7 +85,8 @@ impl NeededKeys {
         waits && !self.remaining_retention(context).is_zero()
     }
 
-    /// How much longer a sender can repeat the newest input that has a key.
+    /// How much longer a sender can repeat the newest input that has a key. This sets a timer, so it
+    /// counts by the node's clock. `TrackerTime::remaining` counts whole seconds of cluster time.
     fn remaining_retention(self, context: &NodeContext) -> Duration {
         let retention = Duration::from_secs(context.deliveries.retention.seconds().into());
         self.newest_at

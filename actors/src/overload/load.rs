@@ -214,6 +214,9 @@ impl LoadMeter {
 
     /// From 0 to 1: the part of their busy time in which the threads run. In the rest, they wait
     /// for a core or for the quota. It approaches 0 while they have too little work to show that.
+    ///
+    /// This is the mean of all threads, because a login can run on any of them.
+    /// [`Self::thread_cores`] judges a node by its slowest thread.
     pub(crate) fn running_part(&self) -> f64 {
         let readings = self.0.lock();
         let running: f64 = readings.threads.iter().map(|thread| thread.cores).sum();

@@ -43,7 +43,8 @@ struct Block {
     bits: u64,
 }
 
-/// Compares serial numbers (RFC 1982 §3.2).
+/// Compares serial numbers (RFC 1982 §3.2). Stream management has its own `is_ahead`, because
+/// `proto` and this crate do not import each other.
 fn precedes(number: u32, other: u32) -> bool {
     (other.wrapping_sub(number) as i32) > 0
 }

@@ -385,6 +385,9 @@ pub fn inherited_key<M: Machine>(
 /// The key of the input, if a step without changes passes on the stanza of a client or an occupant.
 /// The later stanzas of that sender must not overtake it (RFC 6120 §10.1). The entity remembers
 /// such a step until it is safe, and makes it pending before a replicated step that sends a stanza.
+///
+/// Order concerns other stanzas than [`inherited_key`] does. Each routed stanza of a socket counts,
+/// and so does each message of a room to its occupants.
 pub fn ordered_key<M: Machine>(
     delivery: &DeliveryContext,
     effects: &[Effect<M>],
