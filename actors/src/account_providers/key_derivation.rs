@@ -38,7 +38,7 @@ pub fn derive(password: &str, iterations: u32) -> Result<Credentials, PasswordEr
     Credentials::derive(password, seed(), iterations)
 }
 
-/// Runs [`sasl::is_password`] on a blocking thread when `share` has its turn.
+/// Runs [`sasl::is_password`] on a blocking thread when `share` has a permit.
 ///
 /// # Errors
 /// Too many logins wait, or the runtime ends.
@@ -55,7 +55,7 @@ pub async fn is_password(
     .await
 }
 
-/// As [`offload`], for a login. The login fails if it gets no turn in time.
+/// As [`offload`], for a login. The login fails if it gets no permit in time.
 pub(crate) async fn offload_login<T: Send + 'static>(
     share: ShareKey,
     work: impl FnOnce() -> T + Send + 'static,
@@ -76,7 +76,7 @@ pub(crate) async fn offload_login<T: Send + 'static>(
 }
 
 /// Runs the work of a login, unless its domain stops checking logins meanwhile. A derivation that
-/// waits then gives up its turn.
+/// waits then leaves the queue.
 pub(crate) async fn while_active<T>(
     registries: &Registries,
     domain: &str,
@@ -101,7 +101,7 @@ pub fn seed<const N: usize>() -> [u8; N] {
     std::array::from_fn(|_| simulation::random().to_le_bytes()[0])
 }
 
-/// Runs a key derivation on a blocking thread when the domain has its turn.
+/// Runs a key derivation on a blocking thread when the domain has a permit.
 ///
 /// # Errors
 /// As [`offload_with`].
@@ -140,13 +140,13 @@ fn a_login_that_waits_does_no_work_after_a_suspension() {
     use futures_util::FutureExt;
 
     let options = muster_proto::testing::options();
-    let (give_turn, turn) = tokio::sync::oneshot::channel();
-    let mut login = Box::pin(while_active(&options, "capulet.lit", turn));
+    let (give_permit, permit) = tokio::sync::oneshot::channel();
+    let mut login = Box::pin(while_active(&options, "capulet.lit", permit));
     assert!((&mut login).now_or_never().is_none());
     options.domains.update("capulet.lit", |it| {
         it.state = muster_proto::domains::DomainState::Suspended
     });
-    give_turn.send(()).unwrap();
+    give_permit.send(()).unwrap();
     assert!(login.now_or_never().unwrap().is_err());
 }
 
@@ -157,7 +157,7 @@ static EXCLUSIVE_TEST: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(()
 
 #[cfg(test)]
 #[tokio::test(start_paused = true)]
-async fn a_login_that_gets_no_turn_in_time_fails_without_work() {
+async fn a_login_that_gets_no_permit_in_time_fails_without_work() {
     let _exclusive = EXCLUSIVE_TEST.lock().await;
     let half = available_parallelism().map_or(1, usize::from).div_ceil(2);
     let _permits =

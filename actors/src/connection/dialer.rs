@@ -156,7 +156,7 @@ impl Dialer {
 
     /// Waits for the share of a sender. `None`: the share has stayed full.
     async fn share(&self, sender: ShareKey) -> Option<FairPermit> {
-        let _place = self.waiting.try_acquire(sender)?;
+        let _permit = self.waiting.try_acquire(sender)?;
         tokio::time::timeout(WAIT_TIME_MAX, self.shares.acquire(sender))
             .await
             .ok()

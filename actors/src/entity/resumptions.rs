@@ -1,12 +1,11 @@
-//! Checks the repetitions of a client that has resumed while some of its stanzas were
-//! unsafe (XEP-0198 §5).
+//! Checks the repetitions of a client that has resumed while some of its stanzas were not
+//! [safe](crate::delivery::completion) yet (XEP-0198 §5).
 //!
 //! The count `h` of such a resumption omits stanzas that the session has accepted. The session
 //! ignores their numbers afterwards. A client need not repeat them, so a new stanza can have one of
 //! these numbers. Its sender gets an error in place of a silent loss.
 //!
-//! A stanza is *unsafe* while the death of a node could still lose its effects. The numbers wrap
-//! around, and `is_ahead(a, b)` says that `a` is later than `b`.
+//! The numbers wrap around, and `is_ahead(a, b)` says that `a` is later than `b`.
 
 use std::collections::BTreeSet;
 

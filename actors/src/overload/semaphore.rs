@@ -87,8 +87,8 @@ struct Pool {
     waiting: BTreeMap<ShareKey, VecDeque<oneshot::Sender<FairPermit>>>,
     /// The number of requests in `waiting`, including cancelled ones.
     waiting_count: usize,
-    /// The keys of `waiting` for each domain, in the order of their turns.
-    turns: BTreeMap<u64, VecDeque<ShareKey>>,
+    /// The keys of `waiting` for each domain, in the order in which they get permits.
+    order: BTreeMap<u64, VecDeque<ShareKey>>,
 }
 
 /// One permit of a [`FairSemaphore`]. Dropping it releases it.
@@ -180,7 +180,7 @@ impl Pool {
 
     fn push(&mut self, key: ShareKey, request: oneshot::Sender<FairPermit>) {
         if !self.waiting.contains_key(&key) {
-            self.turns.entry(key.domain).or_default().push_back(key);
+            self.order.entry(key.domain).or_default().push_back(key);
         }
         self.waiting.entry(key).or_default().push_back(request);
         self.waiting_count += 1;
@@ -211,10 +211,10 @@ impl Pool {
 
         if requests.is_empty() {
             self.waiting.remove(&key);
-            let mut keys = self.turns.remove(&key.domain).unwrap_or_default();
+            let mut keys = self.order.remove(&key.domain).unwrap_or_default();
             keys.retain(|other| *other != key);
             if !keys.is_empty() {
-                self.turns.insert(key.domain, keys);
+                self.order.insert(key.domain, keys);
             }
         }
     }
@@ -223,13 +223,13 @@ impl Pool {
     /// `changed` is first.
     fn pop(&mut self, changed: u64) -> Option<(ShareKey, oneshot::Sender<FairPermit>)> {
         // Without a total limit, a change concerns no other domain.
-        let domains = self.turns.range(if self.max == usize::MAX {
+        let domains = self.order.range(if self.max == usize::MAX {
             changed..=changed
         } else {
             0..=u64::MAX
         });
         // The domain with the fewest permits wins. A domain at its limit is skipped. Within a
-        // domain, the first account that is below its own limit has the turn.
+        // domain, the first account that is below its own limit wins.
         let candidates = domains.filter_map(|(domain, keys)| {
             let rank = (self.held_below_limit(keys[0])?, *domain <= changed);
             Some((
@@ -240,11 +240,11 @@ impl Pool {
         });
 
         let (_, domain, position) = candidates.min()?;
-        let mut keys = self.turns.remove(&domain)?;
+        let mut keys = self.order.remove(&domain)?;
         let (key, mut requests) = self.waiting.remove_entry(&keys.remove(position)?)?;
         debug_assert!(!requests.is_empty(), "no queue is empty");
 
-        // Otherwise a key whose requests time out would spend all its turns on them.
+        // Otherwise a key whose requests time out would lose its place for each of them.
         while requests.len() > 1 && requests[0].is_closed() {
             requests.pop_front();
             self.waiting_count -= 1;
@@ -258,7 +258,7 @@ impl Pool {
         }
 
         if !keys.is_empty() {
-            self.turns.insert(domain, keys);
+            self.order.insert(domain, keys);
         }
         Some((key, request))
     }
@@ -350,7 +350,7 @@ mod tests {
         drop((granted, waiting, held));
         let pool = semaphore.0.lock();
         assert_eq!(
-            (pool.shares.total, pool.waiting.len(), pool.turns.len()),
+            (pool.shares.total, pool.waiting.len(), pool.order.len()),
             (0, 0, 0)
         );
     }
@@ -396,7 +396,7 @@ mod tests {
         }
         let pool = semaphore.0.lock();
         assert_eq!(
-            (pool.waiting_count, pool.waiting.len(), pool.turns.len()),
+            (pool.waiting_count, pool.waiting.len(), pool.order.len()),
             (0, 0, 0)
         );
     }
@@ -431,12 +431,12 @@ mod tests {
         let semaphore = FairSemaphore::new(2, 1);
         let first = semaphore.acquire("a".into()).now_or_never().unwrap();
         let mut backlog = [(); 9].map(|()| semaphore.acquire("a".into()).boxed());
-        assert!(backlog.iter_mut().all(|turn| turn.now_or_never().is_none()));
+        assert!(backlog.iter_mut().all(|wait| wait.now_or_never().is_none()));
         let _second = semaphore.acquire("b".into()).now_or_never().unwrap();
         let mut late = semaphore.acquire("c".into()).boxed();
         assert!((&mut late).now_or_never().is_none());
         drop(first);
-        assert!(backlog.iter_mut().all(|turn| turn.now_or_never().is_none()));
+        assert!(backlog.iter_mut().all(|wait| wait.now_or_never().is_none()));
         assert!(late.now_or_never().is_some() && (&mut backlog[0]).now_or_never().is_some());
     }
 }

@@ -146,8 +146,8 @@ pub(crate) fn start(context: &Arc<NodeContext>, on_owner: OnOwner) {
             .collect::<Vec<_>>()
     };
 
-    // Each source gets its own `Subscriber`, on the node that owns the slot of that source. Without
-    // turns, no list waits for another.
+    // Each source gets its own `Subscriber`, on the node that owns the slot of that source. No list
+    // waits for another.
     on_owner.for_each(task, Arc::default(), sources, move |assignment| {
         let state = state.clone();
         let source = assignment.work.clone();

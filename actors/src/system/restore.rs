@@ -99,7 +99,7 @@ impl System {
     pub(super) async fn restore(&self) -> Result<(), StoreError> {
         let context = &self.context;
         let state = &self.context.lifecycle.stops;
-        let _restoring = state.restoring.lock().await;
+        let _guard = state.restoring.lock().await;
         let table = context.membership.table();
         let me = context.membership.me();
         // A node does not apply all views before its first one, so it first waits to be a member.

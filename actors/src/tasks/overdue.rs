@@ -18,7 +18,7 @@ const OVERDUE_TIME_MIN: Duration = Duration::from_secs(15 * 60);
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 tokio::task_local! {
-    /// The start of the running step, or its last progress. `None`: the step waits for its turn.
+    /// The start of the running step, or its last progress. `None`: the step waits for a permit.
     static LAST_PROGRESS: Cell<Option<Instant>>;
 }
 
@@ -32,11 +32,11 @@ pub fn report_progress() {
 }
 
 /// Waits for the steps of other instances. That time does not count for the running step.
-pub(super) async fn wait_for_turn<T>(turn: impl Future<Output = T>) -> T {
+pub(super) async fn wait_for_permit<T>(acquire: impl Future<Output = T>) -> T {
     LAST_PROGRESS.with(|last| last.set(None));
-    let turn = turn.await;
+    let permit = acquire.await;
     report_progress();
-    turn
+    permit
 }
 
 /// Runs a step, and counts it in the `record` while it is overdue. `interval` is that of its task.

@@ -12,7 +12,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
 
-use super::overdue::wait_for_turn;
+use super::overdue::wait_for_permit;
 use super::{Next, Outcome, Tasks};
 
 /// The interval at which a task of [`OnOwner::every`] checks whether its node has become the owner.
@@ -93,7 +93,7 @@ impl OnOwner {
         start: impl Fn(Arc<Assignment<W>>) -> S + 'static,
     ) {
         let Self { tasks, owns } = self;
-        let turn = Rc::new(Semaphore::new(1));
+        let semaphore = Rc::new(Semaphore::new(1));
         let mut running = BTreeSet::<Rc<str>>::new();
 
         tasks
@@ -132,11 +132,11 @@ impl OnOwner {
 
                     let mut step = start(assignment.clone());
                     let owns = owns.clone();
-                    let turn = turn.clone();
+                    let semaphore = semaphore.clone();
                     let wake = assignment.wake.clone();
                     let step = async move || {
-                        let _turn = if task.takes_turns {
-                            Some(wait_for_turn(turn.acquire()).await?)
+                        let _permit = if task.takes_turns {
+                            Some(wait_for_permit(semaphore.acquire()).await?)
                         } else {
                             None
                         };
@@ -144,8 +144,7 @@ impl OnOwner {
                             return Ok(Next::End);
                         }
 
-                        // The box keeps thousands of instances small while they
-                        // wait for their turn.
+                        // The box keeps thousands of instances small while they wait.
                         Box::pin(step())
                             .await
                             .map_err(|error| format!("{name}: {error}").into())

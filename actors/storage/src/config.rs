@@ -133,7 +133,7 @@ impl Config {
         std::iter::once(("storage", self)).chain(archive)
     }
 
-    /// How long a request may wait for its turn, and then for its answer.
+    /// How long a request may wait in the queue, and then for its answer.
     pub fn timeout(&self) -> Duration {
         Duration::from_millis(self.timeout_ms)
     }

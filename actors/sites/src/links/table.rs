@@ -95,7 +95,7 @@ impl Links {
     /// Acts by the stored table. Returns whether the store has answered.
     pub(crate) async fn refresh_site_table(self: &Arc<Self>) -> bool {
         // An earlier read must not be applied after a later one.
-        let _turn = self.table_reads.lock().await;
+        let _guard = self.table_reads.lock().await;
         match read_site_table(&*self.storage).await {
             Ok(Some(table)) => self.apply_site_table(table),
             Ok(None) => {}

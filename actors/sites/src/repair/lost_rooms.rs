@@ -157,7 +157,7 @@ impl Repairs {
         };
         add(slots);
 
-        let _visit = self.leaving.visits.lock().await;
+        let _guard = self.leaving.visits.lock().await;
         // The visit for another request can have covered these slots.
         let Some(slots) = self.leaving.slots.lock().remove(&site) else {
             return Ok(());

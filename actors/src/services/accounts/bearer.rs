@@ -16,7 +16,7 @@ impl AccountService {
     /// Checks a token, and finds or creates its account, unless the account has another home.
     ///
     /// `check.account` is the account that the client has named, if any. `share` names the
-    /// party, usually a network, in whose turn the check runs. The verdict has the provider's
+    /// party, usually a network, whose permit the check uses. The verdict has the provider's
     /// discovery URL in any case.
     pub(crate) async fn verify_bearer(
         &self,

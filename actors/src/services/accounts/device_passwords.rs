@@ -51,7 +51,7 @@ impl AccountService {
             options.sasl_iterations,
         );
 
-        // `offload` derives the keys on another thread, in the turn of this domain.
+        // `offload` derives the keys on another thread, with a permit of this domain.
         let generated = key_derivation::offload(address.domain().as_str(), move || {
             DevicePassword::generate(&name, &salts, key_derivation::seed(), now)
         });

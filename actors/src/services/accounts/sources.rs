@@ -2,7 +2,7 @@
 //!
 //! Each user of a [source](crate::account_providers::AccountSource) has a
 //! [mirrored](muster_proto::accounts::mirror) account, so messages and rosters never wait for the
-//! source. `share` names the party, usually a network, in whose turn an expensive check runs.
+//! source. `share` names the party, usually a network, whose permit an expensive check uses.
 //!
 //! `providers.scram_keys` reads the stored account, from a cache during an outage of the store.
 //! `sources_of` gives all sources of the domain for an unknown or
@@ -26,7 +26,7 @@ impl AccountService {
     /// source's user creates it.
     ///
     /// An unknown account of a domain without sources costs `iterations` of PBKDF2. The caller may
-    /// cancel the check at any time. The check waits for the turn of `share`, which is usually
+    /// cancel the check at any time. The check waits for a permit of `share`, which is usually
     /// [`ShareKey::of_network`].
     ///
     /// # Errors

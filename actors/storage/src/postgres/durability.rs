@@ -193,7 +193,7 @@ impl DurabilityWatch {
     }
 
     /// Whether the caller has to make the next [check](Self::check).
-    pub(super) fn take_turn(&self) -> bool {
+    pub(super) fn claim_check(&self) -> bool {
         let mut last = self.last.lock();
         let Some(began_at) = &mut last.began_at else {
             return true;

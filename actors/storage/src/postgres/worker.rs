@@ -205,7 +205,7 @@ impl StoreWorker {
         let Some(durability) = &self.durability else {
             return Ok(());
         };
-        if self.is_checked && !durability.take_turn() {
+        if self.is_checked && !durability.claim_check() {
             return Ok(());
         }
 
