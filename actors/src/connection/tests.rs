@@ -32,6 +32,7 @@ use crate::entity::EntityActor;
 use crate::kinds::EntityKind;
 use crate::message::call::Call;
 use crate::overload::pacer;
+use crate::router::entity_requests::until_safe;
 use crate::storage::Batch;
 use crate::testing;
 
@@ -710,6 +711,16 @@ fn an_owner_that_lacks_stanzas_lets_the_client_resume() {
     });
 }
 
+/// Whether Romeo has a session with this resource. His entity must be running.
+async fn has_session(context: &NodeContext, resource: &'static str) -> bool {
+    let (answer, mut answers) = tokio::sync::mpsc::unbounded_channel();
+    context.inspect(
+        |account| account.as_str() == "romeo@capulet.lit",
+        move |session: &Session| _ = answer.send(session.resource_named(resource).is_some()),
+    );
+    answers.recv().await.expect("the entity runs")
+}
+
 #[actix::test]
 async fn a_session_that_its_connection_no_longer_awaits_ends() {
     let context = context(Limits::default()).await;
@@ -729,12 +740,21 @@ async fn a_session_that_its_connection_no_longer_awaits_ends() {
         instead_of: None,
     };
     let romeo = "romeo@capulet.lit".parse().unwrap();
-    let call = Call::Input(login, DeliveryContext::default());
-    context.call(Session::ID, &romeo, call);
-    // The entity answers, the socket reports, and the entity ends the session.
-    for executor in std::iter::repeat_n(&context.executors, 4).flatten() {
-        executor.barrier().await;
-    }
+    let bound = until_safe(|done| {
+        let call = Call::Input(login, DeliveryContext::new(done, None));
+        context.call(Session::ID, &romeo, call);
+    });
+    bound.await.unwrap();
+
+    // The socket reports the unwanted answer, and the entity ends the session.
+    let has_ended = async {
+        while has_session(&context, "late").await {
+            tokio::task::yield_now().await;
+        }
+    };
+    timeout(PATIENCE, has_ended)
+        .await
+        .expect("the session ends");
 
     let ping =
         "<iq type='get' id='p' to='romeo@capulet.lit/late'><ping xmlns='urn:xmpp:ping'/></iq>";
