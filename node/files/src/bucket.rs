@@ -1,13 +1,14 @@
 //! The requests of the server to a bucket. An object store fails now and then, and expects its
 //! clients to repeat the request.
 
+use std::fmt;
 use std::io::{self, ErrorKind, Read, Seek};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use data_encoding::BASE64;
-use http1::Request;
+use http1::{Request, StatusCode};
 use muster_actors::now;
 use muster_base::http_client::{self, HttpClient, Limits, Streamed};
 use muster_config::Config;
@@ -165,8 +166,8 @@ impl BucketClient {
                 Request::delete(self.bucket.signed_url("DELETE", path, query, &[], now()));
             let answer = self.http.try_run(|http| http.open(request, &[]))?;
             if answer.status() == 404 {
-                return match failure(answer) {
-                    (code, error) if code == "NoSuchBucket" => Err(error),
+                return match Refusal::of(answer) {
+                    refusal if refusal.code == "NoSuchBucket" => Err(refusal.into()),
                     _ => Ok(false),
                 };
             }
@@ -252,11 +253,11 @@ fn read_download(answer: Streamed, bytes_max: u64) -> io::Result<Download> {
         let content = Box::new(spool(answer.into_body(), bytes)?);
         return Ok(Download::Found { content, bytes });
     }
-    let (code, error) = failure(answer);
-    match (status, code.as_str()) {
+    let refusal = Refusal::of(answer);
+    match (status, refusal.code.as_str()) {
         (404, "NoSuchKey") => Ok(Download::Missing),
         (403, "AccessDenied") => Ok(Download::Denied),
-        _ => Err(error),
+        _ => Err(refusal.into()),
     }
 }
 
@@ -264,7 +265,7 @@ fn succeeded(answer: Streamed) -> io::Result<Streamed> {
     if answer.status().is_success() {
         Ok(answer)
     } else {
-        Err(failure(answer).1)
+        Err(Refusal::of(answer).into())
     }
 }
 
@@ -277,22 +278,56 @@ fn error_code(answer: Streamed) -> String {
         .collect()
 }
 
-/// The code and the error for a refusal.
-fn failure(answer: Streamed) -> (String, io::Error) {
-    let status = answer.status();
-    let pause = http_client::retry_after(answer.headers());
-    let code = error_code(answer);
-
-    let text = format!("the bucket answered with status {} {code}", status.as_u16());
-    let error = if http_client::is_temporary_status(status) || TEMPORARY_CODES.contains(&&*code) {
-        http_client::temporary(text.trim_end(), pause)
-    } else {
-        io::Error::other(text.trim_end())
-    };
-    (code, error)
+/// An answer of the bucket with the status of an error.
+#[derive(Debug)]
+struct Refusal {
+    status: StatusCode,
+    /// Empty if the answer has no error document.
+    code: String,
+    /// The pause that the bucket demands.
+    pause: Option<Duration>,
 }
 
-/// Whether the bucket has answered with this code.
+impl Refusal {
+    fn of(answer: Streamed) -> Self {
+        Self {
+            status: answer.status(),
+            pause: http_client::retry_after(answer.headers()),
+            code: error_code(answer),
+        }
+    }
+}
+
+impl fmt::Display for Refusal {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            out,
+            "the bucket answered with status {}",
+            self.status.as_u16()
+        )?;
+        if !self.code.is_empty() {
+            write!(out, " {}", self.code)?;
+        }
+        Ok(())
+    }
+}
+
+impl std::error::Error for Refusal {}
+
+impl From<Refusal> for io::Error {
+    fn from(refusal: Refusal) -> Self {
+        if http_client::is_temporary_status(refusal.status)
+            || TEMPORARY_CODES.contains(&&*refusal.code)
+        {
+            let pause = refusal.pause;
+            http_client::temporary(refusal, pause)
+        } else {
+            Self::other(refusal)
+        }
+    }
+}
+
+/// Whether the bucket has answered with this code, with or without a prefix.
 pub(super) fn has_code(error: &io::Error, code: &str) -> bool {
-    error.to_string().ends_with(code)
+    http_client::cause_of::<Refusal>(error).is_some_and(|refusal| refusal.code.ends_with(code))
 }

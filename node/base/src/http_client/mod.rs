@@ -41,7 +41,7 @@ use answer::Answer;
 pub use errors::reason_of;
 use pool::{Pool, Settings};
 pub use retry::{
-    RETRY_AFTER_MAX, is_temporary, is_temporary_status, repeat, retry_after, temporary,
+    RETRY_AFTER_MAX, cause_of, is_temporary, is_temporary_status, repeat, retry_after, temporary,
 };
 pub use signature::signed_post;
 use threads::Thread;

@@ -1,5 +1,6 @@
 //! Which failures are temporary, and how long a client waits after them.
 
+use std::error::Error;
 use std::io::{self, ErrorKind};
 use std::time::{Duration, SystemTime};
 
@@ -35,16 +36,28 @@ pub fn is_temporary_status(status: StatusCode) -> bool {
 }
 
 #[derive(Debug, thiserror::Error)]
-#[error("{text}")]
+#[error("{cause}")]
 struct Temporary {
-    text: String,
+    cause: Box<dyn Error + Send + Sync>,
     pause: Option<Duration>,
 }
 
 /// An error after which [`repeat`] tries again, at the earliest after `pause`.
-pub fn temporary(text: impl Into<String>, pause: Option<Duration>) -> io::Error {
-    let text = text.into();
-    io::Error::new(ErrorKind::ResourceBusy, Temporary { text, pause })
+pub fn temporary(
+    cause: impl Into<Box<dyn Error + Send + Sync>>,
+    pause: Option<Duration>,
+) -> io::Error {
+    let cause = cause.into();
+    io::Error::new(ErrorKind::ResourceBusy, Temporary { cause, pause })
+}
+
+/// The cause from which an error was made, also by [`temporary`]. `None`: it has another type.
+pub fn cause_of<E: Error + 'static>(error: &io::Error) -> Option<&E> {
+    let inner = error.get_ref()?;
+    match inner.downcast_ref::<Temporary>() {
+        Some(temporary) => temporary.cause.downcast_ref(),
+        None => inner.downcast_ref(),
+    }
 }
 
 /// Whether the service was busy, slow or out of reach.
