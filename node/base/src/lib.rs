@@ -10,6 +10,7 @@ pub mod error;
 pub mod escape;
 pub mod findings;
 pub mod http_client;
+pub mod lenient;
 pub mod listen;
 pub mod log;
 pub mod metrics;

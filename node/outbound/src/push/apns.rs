@@ -2,9 +2,11 @@
 
 use http1::{Request, Response};
 use muster_base::http_client::HttpClient;
+use muster_base::lenient::{self, Lenient};
 use muster_proto::machine::Timestamp;
 use muster_proto::push::{DirectPush, Provider, PushFailure, Urgency};
 use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::{Cause, Failure, LIMITS, STORED_SECONDS, Sender, json_body, unix_seconds};
@@ -110,10 +112,18 @@ impl Apns {
     }
 }
 
+/// The body of a refusal.
+#[derive(Default, Deserialize)]
+struct ErrorBody {
+    reason: Lenient<String>,
+    /// The last time that APNs has found the token invalid, in milliseconds since 1970.
+    timestamp: Lenient<u64>,
+}
+
 /// Apple's page "Handling notification responses from APNs" lists the reasons.
 pub(super) fn failure(response: &Response<Vec<u8>>) -> Failure {
-    let body = json_body(response);
-    let reason = body["reason"].as_str();
+    let body: ErrorBody = json_body(response);
+    let reason = body.reason.as_deref();
     let cause = match reason {
         Some(_) if response.status() == 410 => Some(Cause::Unregistered),
         Some("BadDeviceToken" | "DeviceTokenNotForTopic") => Some(Cause::BadToken),
@@ -122,7 +132,7 @@ pub(super) fn failure(response: &Response<Vec<u8>>) -> Failure {
     };
 
     let mut failure = Failure::of(response, reason.unwrap_or_default(), cause);
-    failure.error.invalid_at = body["timestamp"].as_u64().map(Timestamp);
+    failure.error.invalid_at = body.timestamp.map(Timestamp);
     failure
 }
 
@@ -141,24 +151,55 @@ pub(super) fn headers(urgency: Urgency, is_voip: bool) -> [(&'static str, String
     ]
 }
 
+/// The members of [`DirectPush::data`] that iOS shows.
+#[derive(Default, Deserialize)]
+struct Shown {
+    missed_call: Lenient<String>,
+    message: Lenient<String>,
+    sender: Lenient<Value>,
+    nickname: Lenient<Value>,
+    unread: Lenient<Value>,
+}
+
+/// The member `aps` of a visible notification.
+#[derive(Serialize)]
+#[serde(rename_all = "kebab-case")]
+struct VisibleAps<'a> {
+    alert: Alert<'a>,
+    sound: &'static str,
+    mutable_content: u8,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    badge: Option<&'a Value>,
+}
+
+#[derive(Serialize)]
+struct Alert<'a> {
+    body: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    title: Option<&'a Value>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    subtitle: Option<&'a Value>,
+}
+
 /// The member of the payload for iOS. `mutable-content` lets an extension of the app
 /// replace the texts.
 pub(super) fn aps(push: &DirectPush) -> Value {
+    let shown: Shown = lenient::object(&push.data);
     let body = match push.urgency {
         Urgency::Background => return json!({ "content-available": 1 }),
         Urgency::Call => "Call",
-        Urgency::Alert if push.data["missed_call"].is_string() => "Missed call",
-        Urgency::Alert => push.data["message"].as_str().unwrap_or("New message"),
+        Urgency::Alert if shown.missed_call.is_some() => "Missed call",
+        Urgency::Alert => shown.message.as_deref().unwrap_or("New message"),
     };
 
-    let mut aps = json!({ "alert": { "body": body }, "sound": "default", "mutable-content": 1 });
-    for (line, member) in [("title", "sender"), ("subtitle", "nickname")] {
-        if let Some(text) = push.data.get(member) {
-            aps["alert"][line] = text.clone();
-        }
-    }
-    if let Some(unread) = push.data.get("unread") {
-        aps["badge"] = unread.clone();
-    }
-    aps
+    json!(VisibleAps {
+        alert: Alert {
+            body,
+            title: shown.sender.as_ref(),
+            subtitle: shown.nickname.as_ref(),
+        },
+        sound: "default",
+        mutable_content: 1,
+        badge: shown.unread.as_ref(),
+    })
 }

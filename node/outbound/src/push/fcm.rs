@@ -5,8 +5,10 @@ use std::time::{Duration, Instant};
 
 use http1::{Request, Response};
 use muster_base::http_client::HttpClient;
+use muster_base::lenient::{Lenient, Object};
 use muster_config::HIDDEN;
 use muster_proto::push::{DirectPush, Provider, Urgency};
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::sync::Mutex;
 
@@ -30,6 +32,15 @@ pub(super) struct Fcm {
     token: Mutex<Option<(Result<String, Failure>, Instant)>>,
     /// The last access token with which FCM has accepted a message.
     accepted: parking_lot::Mutex<String>,
+}
+
+/// The answer to a request for an access token (RFC 6749 §5).
+#[derive(Default, Deserialize)]
+struct TokenAnswer {
+    access_token: Lenient<String>,
+    expires_in: Lenient<u64>,
+    error: Lenient<String>,
+    error_description: Lenient<String>,
 }
 
 impl Fcm {
@@ -94,18 +105,24 @@ impl Fcm {
         let request =
             Request::post(token_url).header("content-type", "application/x-www-form-urlencoded");
         let response = self.tokens.exchange(request, form.into_bytes()).await?;
-        let body = json_body(&response);
-        let token = body["access_token"].as_str().ok_or_else(|| {
-            let [error, text] =
-                ["error", "error_description"].map(|it| body[it].as_str().unwrap_or_default());
+        let body: TokenAnswer = json_body(&response);
+        let token = body.access_token.as_deref().ok_or_else(|| {
+            let error = body.error.as_deref().unwrap_or_default();
+            let text = body.error_description.as_deref().unwrap_or_default();
             Failure::of(&response, &format!("{error} {text}"), None)
         })?;
-        let seconds = body["expires_in"]
-            .as_u64()
-            .unwrap_or(u64::MAX)
-            .min(TOKEN_SECONDS_MAX);
+        let seconds = body.expires_in.unwrap_or(u64::MAX).min(TOKEN_SECONDS_MAX);
         Ok((token.to_owned(), Duration::from_secs(seconds)))
     }
+}
+
+/// The options of a message for Android.
+#[derive(Serialize)]
+struct Android {
+    priority: &'static str,
+    ttl: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    collapse_key: Option<&'static str>,
 }
 
 pub(super) fn message(push: &DirectPush) -> Value {
@@ -127,10 +144,11 @@ pub(super) fn message(push: &DirectPush) -> Value {
         Urgency::Alert => ("HIGH", STORED_SECONDS, "alert"),
         Urgency::Call => ("HIGH", 0, "call"),
     };
-    let mut android = json!({ "priority": priority, "ttl": format!("{seconds}s") });
-    if push.is_collapsible {
-        android["collapse_key"] = collapse_key.into();
-    }
+    let android = Android {
+        priority,
+        ttl: format!("{seconds}s"),
+        collapse_key: push.is_collapsible.then_some(collapse_key),
+    };
 
     let token = &push.device.token;
     let is_installation = token.len() == INSTALLATION_ID_BYTES && !token.contains(':');
@@ -147,14 +165,40 @@ pub(super) fn message(push: &DirectPush) -> Value {
     } })
 }
 
+/// The body of a refusal.
+#[derive(Default, Deserialize)]
+struct ErrorBody {
+    error: Object<Status>,
+}
+
+/// Google's type `google.rpc.Status`.
+#[derive(Default, Deserialize)]
+struct Status {
+    status: Lenient<String>,
+    message: Lenient<String>,
+    details: Lenient<Vec<Object<Detail>>>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Detail {
+    error_code: Lenient<String>,
+    field_violations: Lenient<Vec<Object<Violation>>>,
+}
+
+#[derive(Default, Deserialize)]
+struct Violation {
+    field: Lenient<String>,
+}
+
 /// Firebase's reference "ErrorCode" lists the codes. Status 400 or 404 alone can concern the
 /// payload or the project. `has_worked`: FCM has accepted the access token before.
 pub(super) fn failure(response: &Response<Vec<u8>>, has_worked: bool, device: &str) -> Failure {
-    let error = &json_body(response)["error"];
-    let code = entries(&error["details"]).find_map(|detail| detail["errorCode"].as_str());
-    let is_malformed = entries(&error["details"])
-        .flat_map(|detail| entries(&detail["fieldViolations"]))
-        .any(|it| matches!(it["field"].as_str(), Some("message.token" | "message.fid")));
+    let Object(error) = json_body::<ErrorBody>(response).error;
+    let code = entries(&error.details).find_map(|detail| detail.error_code.as_deref());
+    let is_malformed = entries(&error.details)
+        .flat_map(|detail| entries(&detail.field_violations))
+        .any(|it| matches!(it.field.as_deref(), Some("message.token" | "message.fid")));
     let cause = match code {
         _ if is_malformed => Some(Cause::Unregistered),
         Some("UNREGISTERED") => Some(Cause::Unregistered),
@@ -164,8 +208,8 @@ pub(super) fn failure(response: &Response<Vec<u8>>, has_worked: bool, device: &s
         _ => None,
     };
 
-    let code = code.or(error["status"].as_str()).unwrap_or_default();
-    let text = error["message"].as_str().unwrap_or_default();
+    let code = code.or(error.status.as_deref()).unwrap_or_default();
+    let text = error.message.as_deref().unwrap_or_default();
     Failure::of(
         response,
         &format!("{code} {}", text.replace(device, HIDDEN)),
@@ -173,6 +217,6 @@ pub(super) fn failure(response: &Response<Vec<u8>>, has_worked: bool, device: &s
     )
 }
 
-fn entries(list: &Value) -> impl Iterator<Item = &Value> {
-    list.as_array().into_iter().flatten()
+fn entries<T>(list: &Lenient<Vec<Object<T>>>) -> impl Iterator<Item = &T> {
+    list.iter().flatten().map(|Object(entry)| entry)
 }

@@ -18,6 +18,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use http1::Response;
 use muster_actors::{FairSemaphore, ShareKey, System};
 use muster_base::http_client::Limits;
+use muster_base::lenient;
 use muster_metrics::Outage;
 use muster_proto::options::Options;
 use muster_proto::push::{
@@ -30,6 +31,8 @@ use openssl::hash::MessageDigest;
 use openssl::pkey::{Id, PKey, Private};
 use openssl::sign::Signer;
 use parking_lot::Mutex;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
@@ -49,7 +52,7 @@ const LIMITS: Limits = Limits {
 const HOST_REQUESTS_MAX: usize = 128;
 /// The notifications of one domain for one service that wait or are being sent.
 const PENDING_MAX: usize = 10_000;
-/// The time that a notification waits for its turn.
+/// The time that a notification waits for its device and for a connection.
 const WAIT_MAX: Duration = Duration::from_secs(5);
 /// The pause after a failure to get a token. Notifications fail at once meanwhile.
 const FAILURE_PAUSE: Duration = Duration::from_secs(1);
@@ -189,7 +192,7 @@ impl Senders {
         let share = Share::of(push.account.as_str(), &self.options);
         let _pending = sender.pending.try_acquire(share.into()).ok_or_else(busy)?;
 
-        let turn = async {
+        let acquire = async {
             let pause = queue.lock().await;
             if pause.is_some() || push.device.service == Service::Apns {
                 return (pause, None);
@@ -206,7 +209,7 @@ impl Senders {
             ];
             (pause, Some(permits))
         };
-        let (mut pause, _permits) = timeout(WAIT_MAX, turn).await.map_err(|_| busy())?;
+        let (mut pause, _permits) = timeout(WAIT_MAX, acquire).await.map_err(|_| busy())?;
         if let Some(failure) = pause.clone() {
             return Err(failure);
         }
@@ -230,6 +233,15 @@ impl Senders {
     }
 }
 
+/// The header of a JSON Web Token (RFC 7515 §4.1).
+#[derive(Serialize)]
+struct TokenHeader<'a> {
+    typ: &'static str,
+    alg: &'static str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    kid: Option<&'a str>,
+}
+
 impl Sender {
     /// Records a failure. Returns whether it begins an outage, or is a new error of the service.
     fn must_log(&self, failure: &Failure) -> bool {
@@ -243,10 +255,12 @@ impl Sender {
     /// A JSON Web Token with these claims, signed by ES256 or RS256 (RFC 7518 §3).
     fn sign(&self, claims: &Value) -> Result<String, ErrorStack> {
         let is_ecdsa = self.key.id() == Id::EC;
-        let mut header = json!({ "typ": "JWT", "alg": if is_ecdsa { "ES256" } else { "RS256" } });
-        if self.provider.service != Service::WebPush {
-            header["kid"] = self.provider.key_id.as_str().into();
-        }
+        let has_key_id = self.provider.service != Service::WebPush;
+        let header = json!(TokenHeader {
+            typ: "JWT",
+            alg: if is_ecdsa { "ES256" } else { "RS256" },
+            kid: has_key_id.then_some(self.provider.key_id.as_str()),
+        });
         let signed = [&header, claims]
             .map(|part| URL_SAFE_NO_PAD.encode(part.to_string()))
             .join(".");
@@ -269,9 +283,9 @@ fn unix_seconds() -> u64 {
     muster_actors::now().0 / 1_000
 }
 
-/// The body of a response, or null.
-fn json_body(response: &Response<Vec<u8>>) -> Value {
-    serde_json::from_slice(response.body()).unwrap_or_default()
+/// The body of a response. A body that is no JSON has no members.
+fn json_body<T: DeserializeOwned + Default>(response: &Response<Vec<u8>>) -> T {
+    lenient::object(&serde_json::from_slice(response.body()).unwrap_or_default())
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use http1::{Request, Response};
 use muster_base::http_client::HttpClient;
+use muster_base::lenient::Lenient;
 use muster_config::push::public_point;
 use muster_config::{HIDDEN, is_confidential};
 use muster_proto::federation::Federation;
@@ -19,6 +20,7 @@ use openssl::nid::Nid;
 use openssl::pkey::{PKey, Private};
 use openssl::symm::{Cipher, encrypt_aead};
 use parking_lot::Mutex;
+use serde::Deserialize;
 use serde_json::json;
 use url::Url;
 
@@ -130,17 +132,22 @@ pub(super) fn headers(urgency: Urgency) -> [(&'static str, String); 2] {
     ]
 }
 
+/// The body of a refusal, if it is JSON.
+#[derive(Default, Deserialize)]
+struct ErrorBody {
+    reason: Lenient<String>,
+    message: Lenient<String>,
+}
+
 /// Microsoft gives its reason in a header, Apple and Mozilla in JSON, and Google as text.
 pub(super) fn failure(response: &Response<Vec<u8>>, endpoint: &str) -> Failure {
-    let (json, text) = (
-        json_body(response),
-        String::from_utf8_lossy(response.body()),
-    );
+    let json: ErrorBody = json_body(response);
+    let text = String::from_utf8_lossy(response.body());
     let header = response.headers().get("x-wns-error-description");
     let reason = header
         .and_then(|it| it.to_str().ok())
-        .or(json["reason"].as_str())
-        .or(json["message"].as_str())
+        .or(json.reason.as_deref())
+        .or(json.message.as_deref())
         .unwrap_or(&text);
     let cause = match response.status().as_u16() {
         404 | 410 => Some(Cause::Unregistered),
