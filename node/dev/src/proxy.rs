@@ -101,9 +101,9 @@ impl Proxy {
     /// Joins each connection with the next target that accepts it. `targets` is called once
     /// for each connection.
     pub async fn serve(self, listener: TcpListener, targets: impl Fn() -> Vec<SocketAddr>) {
-        for turn in 0..=usize::MAX {
+        for number in 0..=usize::MAX {
             match listener.accept().await {
-                Ok((near, _)) => drop(tokio::spawn(self.clone().connect(near, targets(), turn))),
+                Ok((near, _)) => drop(tokio::spawn(self.clone().connect(near, targets(), number))),
                 Err(_) => sleep(POLL_TIME).await,
             }
         }
@@ -113,10 +113,10 @@ impl Proxy {
         self,
         mut near: TcpStream,
         mut targets: Vec<SocketAddr>,
-        turn: usize,
+        number: usize,
     ) -> Option<()> {
         let [forward, back] = self.directions;
-        let first = turn.checked_rem(targets.len())?;
+        let first = number.checked_rem(targets.len())?;
         targets.rotate_left(first);
         sleep(self.handshake).await;
         let healed = async { tokio::join!(forward.wait_until_healed(), back.wait_until_healed()) };

@@ -83,7 +83,7 @@ struct AddressUse {
     bucket: TokenBucket,
     /// One request of the address at a time takes turns at the rate of the network. The others
     /// wait for this lock.
-    turns: Arc<tokio::sync::Mutex<()>>,
+    network_lock: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl Rates {
@@ -92,7 +92,7 @@ impl Rates {
         if self.addresses.len() == self.addresses.capacity() {
             self.networks.retain(|_, bucket| !bucket.is_full(now));
             self.addresses
-                .retain(|_, it| !it.bucket.is_full(now) || Arc::strong_count(&it.turns) > 1);
+                .retain(|_, it| !it.bucket.is_full(now) || Arc::strong_count(&it.network_lock) > 1);
             self.addresses.reserve(self.addresses.len());
         }
     }
@@ -133,7 +133,7 @@ impl Budget {
         let key = network_and_address(address);
         let bytes = bytes as u64 / factor;
 
-        // Without `unconstrained`, the lock of the turns would yield to other tasks, which would
+        // Without `unconstrained`, `network_lock` would yield to other tasks, which would
         // look like a delay.
         let mut taken = pin!(unconstrained(self.take(rates, key, bytes)));
         let at_once = poll_immediate(&mut taken).await;
@@ -165,7 +165,7 @@ impl Budget {
         address: (u64, u64),
         bytes: u64,
     ) -> Result<(), Refusal> {
-        let (wait, turns) = {
+        let (wait, network_lock) = {
             let mut rates = rates.lock();
             let now = self.since.elapsed();
             rates.make_room(now);
@@ -176,12 +176,12 @@ impl Budget {
                 return Err(TOO_MUCH);
             }
             own.bucket.charge(bytes, &RATE, now);
-            (wait, own.turns.clone())
+            (wait, own.network_lock.clone())
         };
         pause(wait).await;
 
         for taken in (0..bytes).step_by(TURN_BYTES as usize) {
-            let _turn = turns.lock().await;
+            let _guard = network_lock.lock().await;
             let wait = self.reserve_for_network(rates, address.0, TURN_BYTES.min(bytes - taken));
             pause(wait).await;
         }

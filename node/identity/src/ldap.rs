@@ -62,8 +62,8 @@ impl LdapSource {
     async fn find(&self, address: &BareJid, share: ShareKey) -> Result<Lookup, Refusal> {
         self.directory.monitor();
 
-        let _turn = self
-            .turn(&self.searches, share)
+        let _permit = self
+            .acquire(&self.searches, share)
             .await
             .map_err(unavailable)?;
         self.directory.find(address).await.map_err(unavailable)
@@ -71,7 +71,7 @@ impl LdapSource {
 
     /// Waits for a free connection. The wait has its own time limit, and is no failure of a server.
     /// Otherwise a long queue would close working connections, and send each query to all servers.
-    async fn turn(&self, queue: &FairSemaphore, share: ShareKey) -> Result<FairPermit, Error> {
+    async fn acquire(&self, queue: &FairSemaphore, share: ShareKey) -> Result<FairPermit, Error> {
         let since = Instant::now();
         let permit = timeout(
             self.directory.wait_max(),
@@ -119,7 +119,10 @@ impl AccountSource for LdapSource {
             Lookup::Unusable(why) => return Err(Failure::NotAuthorized.because(why.to_string())),
         };
 
-        let _turn = self.turn(&self.binds, share).await.map_err(unavailable)?;
+        let _permit = self
+            .acquire(&self.binds, share)
+            .await
+            .map_err(unavailable)?;
         let checked = self
             .directory
             .check_password(&user.dn, password)
@@ -196,9 +199,9 @@ mod tests {
     async fn a_query_that_gets_no_connection_in_time_is_not_sent() {
         let source = source();
         let query = async || {
-            let turn = source.turn(&source.searches, network(1)).await;
+            let permit = source.acquire(&source.searches, network(1)).await;
             tokio::time::sleep(Duration::from_millis(300)).await;
-            turn.is_ok()
+            permit.is_ok()
         };
 
         let results = join_all((0..100).map(|_| query())).await;
@@ -212,11 +215,11 @@ mod tests {
         let source = source();
         let busy = source.searches.try_acquire(network(1));
         let mut flood = Vec::from_iter(
-            (0..WAITING_MAX).map(|_| Box::pin(source.turn(&source.searches, network(1)))),
+            (0..WAITING_MAX).map(|_| Box::pin(source.acquire(&source.searches, network(1)))),
         );
         assert!(flood.iter_mut().all(|turn| turn.now_or_never().is_none()));
 
-        let mut other = Box::pin(source.turn(&source.searches, network(2)));
+        let mut other = Box::pin(source.acquire(&source.searches, network(2)));
         assert!((&mut other).now_or_never().is_none());
         assert!(matches!(
             flood.pop().unwrap().now_or_never(),

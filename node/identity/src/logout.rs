@@ -83,7 +83,7 @@ impl Logouts {
             return Ok(found);
         }
 
-        let _turn = self.listing.lock().await;
+        let _guard = self.listing.lock().await;
         let found = self.cached(host, domain, user, count).await?;
         if !found.is_empty() {
             return Ok(found);

@@ -67,12 +67,12 @@ impl<T> Fetched<T> {
         };
         let fetches = self.state.lock().fetches;
         let known = usable();
-        let turn = self.fetching.try_lock();
-        let _turn = match (known, turn) {
-            (Some((document, at)), turn) if at.elapsed() < AGE_MAX || turn.is_err() => {
+        let attempt = self.fetching.try_lock();
+        let _guard = match (known, attempt) {
+            (Some((document, at)), attempt) if at.elapsed() < AGE_MAX || attempt.is_err() => {
                 return Ok(document);
             }
-            (_, Ok(turn)) => turn,
+            (_, Ok(guard)) => guard,
             (_, Err(_)) => self.fetching.lock().await,
         };
         let is_due = {

@@ -96,7 +96,7 @@ pub(super) struct Webhook {
     /// The key of the signatures, as [`Webhook::read_key`] has last found it.
     key: Mutex<Result<Vec<u8>, String>>,
     client: Box<dyn WebhookClient>,
-    /// Senders wait here for their turn, because a wait in the client has a time limit.
+    /// Senders wait for these permits, because a wait in the client has a time limit.
     pub(super) permits: FairSemaphore,
     pub(super) demands: Demands,
     /// The id and the events of the last accepted request.
