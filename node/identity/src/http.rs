@@ -1,6 +1,7 @@
 //! A web service in front of a customer database as a source of accounts. The methods are those of
 //! MongooseIM's HTTP authentication.
 
+use std::fmt::Display;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -218,7 +219,7 @@ fn read_keys(text: &str) -> Credentials {
     keys(&sets)
 }
 
-fn unavailable(why: String) -> Refusal {
+fn unavailable(why: impl Display) -> Refusal {
     Failure::TemporaryAuthFailure.because(format!("the account service is unavailable: {why}"))
 }
 

@@ -12,6 +12,7 @@ pub mod refresh_tokens;
 mod tokens;
 mod web_client;
 
+use std::error::Error;
 use std::sync::Arc;
 
 use muster_actors::storage::Storage;
@@ -32,7 +33,7 @@ pub const SUBJECT_BYTES_MAX: usize = 255;
 pub struct SourceError {
     domain: String,
     table: &'static str,
-    problem: String,
+    problem: Box<dyn Error + Send + Sync>,
 }
 
 impl From<SourceError> for SetupError {
@@ -56,7 +57,7 @@ pub fn check(config: &Config) -> Result<(), SourceError> {
             return Err(SourceError {
                 domain: domain.clone(),
                 table: "ldap",
-                problem: error.to_string(),
+                problem: error.into(),
             });
         }
         sources(
@@ -95,7 +96,7 @@ pub fn sources(
     settings: &AccountSources,
     rules: &Federation,
 ) -> Result<Vec<Arc<dyn AccountSource>>, SourceError> {
-    let failed = |table, problem: String| SourceError {
+    let failed = |table, problem: Box<dyn Error + Send + Sync>| SourceError {
         domain: domain.to_owned(),
         table,
         problem,
@@ -103,7 +104,7 @@ pub fn sources(
     let mut sources = Vec::<Arc<dyn AccountSource>>::new();
     if let Some(settings) = &settings.ldap {
         let directory = muster_ldap::Directory::new(domain, settings);
-        let directory = directory.map_err(|error| failed("ldap", error.to_string()))?;
+        let directory = directory.map_err(|error| failed("ldap", error.into()))?;
         directory.monitor();
         sources.push(Arc::new(ldap::LdapSource::new(directory)));
     }
@@ -111,7 +112,7 @@ pub fn sources(
         sources.push(Arc::new(http::HttpSource::new(settings)));
     }
     if let Some(tokens) = tokens::TokenSource::new(domain, settings, rules)
-        .map_err(|problem| failed("jwt", problem))?
+        .map_err(|error| failed("jwt", error.into()))?
     {
         sources.push(Arc::new(tokens));
     }

@@ -8,9 +8,10 @@ use base64::engine::general_purpose::STANDARD;
 use http1::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE};
 use muster_actors::ShareKey;
 use muster_base::http_client::{HttpClient, Limits, Repeated};
-use muster_config::{SecretSource, trimmed};
+use muster_config::{SecretError, SecretSource, trimmed};
 use muster_metrics::Outage;
 use muster_proto::federation::Federation;
+use muster_proto::sasl::bearer::BearerError;
 use serde::de::DeserializeOwned;
 use url::form_urlencoded;
 
@@ -33,7 +34,7 @@ pub(super) struct Request<'a> {
     pub(super) form: Option<&'a [(&'a str, &'a str)]>,
     /// The value of the header `Authorization`.
     pub(super) authorization: Option<&'a str>,
-    /// The share for whose turn the request waits. Documents that all logins need have the default.
+    /// The share in which the request waits. Documents that all logins need have the default.
     pub(super) share: ShareKey,
 }
 
@@ -56,10 +57,18 @@ impl Response {
 }
 
 /// A request without a usable response.
+#[derive(Debug, thiserror::Error)]
+#[error("{reason}")]
 pub(super) struct Failure {
     pub(super) reason: String,
     /// The service itself has reported a fault or an overload.
     pub(super) is_answered: bool,
+}
+
+impl From<Failure> for BearerError {
+    fn from(failure: Failure) -> Self {
+        Self::Unavailable(failure.reason)
+    }
 }
 
 /// The client of one service.
@@ -101,19 +110,22 @@ impl WebClient {
         }
     }
 
+    /// Fetches a public JSON document.
+    pub(super) async fn document<T: DeserializeOwned>(&self, url: &str) -> Result<T, String> {
+        let request = Request {
+            url,
+            ..Request::default()
+        };
+        let response = self.send(request).await;
+        response.map_err(|failure| failure.reason)?.json(url)
+    }
+
     /// Sends a request when fewer than `requests_max` are open. The wait counts
     /// against the time limit.
     ///
     /// # Errors
     /// The service cannot be reached, is too slow, or reports a fault or an overload.
-    pub(super) async fn send(&self, request: Request<'_>) -> Result<Response, String> {
-        self.attempt(request)
-            .await
-            .map_err(|failure| failure.reason)
-    }
-
-    /// As [`Self::send`], for a request that has an effect.
-    pub(super) async fn attempt(&self, request: Request<'_>) -> Result<Response, Failure> {
+    pub(super) async fn send(&self, request: Request<'_>) -> Result<Response, Failure> {
         let response = self.exchange(request).await;
         // A proxy sends 502 and 504 when it has got no answer.
         let is_answered = response
@@ -198,7 +210,7 @@ pub(super) fn basic(user: &str, password: &str) -> String {
 }
 
 /// Reads a secret for one request, so a changed file needs no restart.
-pub(super) fn secret_text(file: &SecretSource) -> Result<String, String> {
-    let secret = file.read().map_err(|error| error.to_string())?;
+pub(super) fn secret_text(file: &SecretSource) -> Result<String, SecretError> {
+    let secret = file.read()?;
     Ok(String::from_utf8_lossy(&trimmed(secret)).into_owned())
 }

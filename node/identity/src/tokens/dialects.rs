@@ -2,9 +2,8 @@
 //!
 //! Each provider is recognised by its claims, so its users need no setting.
 
-use serde_json::Value;
-
 use super::claims::Claims;
+use super::oidc::TokenAnswer;
 
 /// The start of each opaque access token of Google.
 pub(super) const GOOGLE_TOKEN_PREFIX: &str = "ya29.";
@@ -83,13 +82,14 @@ impl Claims {
         let is_added = |uid: &str| uid.len() == AUTHENTIK_UID_BYTES || self.0.contains_key("scope");
         self.0.contains_key("azp") && self.text("uid").is_some_and(is_added)
     }
+}
 
+impl TokenAnswer {
     /// Whether this error of the token endpoint asks for a new login, and says nothing against the user.
     pub(super) fn demands_login(&self) -> bool {
-        let codes = self.0.get("error_codes").and_then(Value::as_array);
-        let mut codes = codes.into_iter().flatten().filter_map(Value::as_u64);
+        let mut codes = self.error_codes.iter().flatten().filter_map(|code| code.0);
 
-        self.text("error") == Some("interaction_required")
+        self.error.as_deref() == Some("interaction_required")
             || codes.any(|code| ENTRA_LOGIN_DEMANDS.contains(&code))
     }
 }

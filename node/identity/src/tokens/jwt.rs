@@ -4,7 +4,7 @@ use muster_config::accounts::Jwt;
 use muster_proto::sasl::bearer::BearerError;
 
 use super::claims::Capitals;
-use super::keys::{self, Expected, Keys};
+use super::keys::{self, Expected, KeyError, Keys, UnusableKeys};
 use super::{PublishedKeys, User, invalid, web_client};
 use crate::web_client::{WebClient, secret_text};
 
@@ -18,7 +18,7 @@ pub(super) struct JwtIssuer {
 impl JwtIssuer {
     /// # Errors
     /// The file of the keys cannot be used.
-    pub(super) fn new(settings: &Jwt) -> Result<Self, String> {
+    pub(super) fn new(settings: &Jwt) -> Result<Self, UnusableKeys> {
         let client = web_client(
             "jwt",
             settings.jwks_url.as_deref().unwrap_or_default(),
@@ -35,7 +35,7 @@ impl JwtIssuer {
 
     /// The keys of the secret file or the key file. Each login reads the file, so new
     /// keys need no restart.
-    fn local_keys(&self) -> Option<Result<Keys, String>> {
+    fn local_keys(&self) -> Option<Result<Keys, UnusableKeys>> {
         let Jwt {
             secret_file,
             public_key_file,
@@ -43,13 +43,15 @@ impl JwtIssuer {
         } = &self.settings;
         let file = secret_file.as_ref().or(public_key_file.as_ref())?;
         let keys = match secret_file {
-            Some(_) => secret_text(file).and_then(|text| Keys::of_secrets(&text)),
+            Some(_) => secret_text(file)
+                .map_err(KeyError::Secret)
+                .and_then(|text| Keys::of_secrets(&text)),
             None => file
                 .read_public()
-                .map_err(|error| error.to_string())
+                .map_err(KeyError::Read)
                 .and_then(|it| Keys::of_public(&String::from_utf8_lossy(&it))),
         };
-        Some(keys.map_err(|why| format!("{file} cannot be used: {why}")))
+        Some(keys.map_err(|error| error.at(file)))
     }
 
     /// The user of a valid token.
@@ -68,7 +70,7 @@ impl JwtIssuer {
         let header = keys::header(token)?;
         let claims = match self.local_keys() {
             Some(keys) => keys
-                .map_err(BearerError::Unavailable)?
+                .map_err(|error| BearerError::Unavailable(error.to_string()))?
                 .verify(token, &header, expected)?,
             None => {
                 let url = jwks_url.as_deref().unwrap_or_default();

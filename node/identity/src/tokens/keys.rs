@@ -3,10 +3,15 @@
 //! The key decides which algorithms are allowed. The header of a token only chooses among them, and
 //! its URLs are ignored.
 
+use std::fmt::Display;
+use std::io;
+
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use jsonwebtoken::errors::ErrorKind;
 use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey, Header, Validation};
+use muster_base::lenient::{self, Lenient};
+use muster_config::SecretError;
 use muster_config::accounts::SECRET_BYTES_MIN;
 use muster_proto::sasl::bearer::BearerError;
 use openssl::bn::BigNum;
@@ -15,6 +20,7 @@ use openssl::nid::Nid;
 use openssl::pkey::{Id, PKey, Public};
 use openssl::rsa::Rsa;
 use openssl::x509::X509;
+use serde::Deserialize;
 use serde_json::Value;
 
 use super::claims::Claims;
@@ -42,6 +48,52 @@ struct Key {
     key: DecodingKey,
 }
 
+/// The members of a JWK that describe a public key (RFC 7517 §4, RFC 7518 §6).
+#[derive(Default, Deserialize)]
+struct Jwk {
+    kty: Lenient<String>,
+    kid: Lenient<String>,
+    alg: Lenient<String>,
+    #[serde(rename = "use")]
+    purpose: Lenient<String>,
+    key_ops: Lenient<Vec<Value>>,
+    crv: Lenient<String>,
+    x: Lenient<String>,
+    y: Lenient<String>,
+    n: Lenient<String>,
+    e: Lenient<String>,
+}
+
+/// Why the keys of an issuer cannot be loaded.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum KeyError {
+    #[error(transparent)]
+    Secret(SecretError),
+    #[error(transparent)]
+    Read(io::Error),
+    #[error(
+        "it has no usable key for signatures (RSA with 2048 to 8192 bits, P-256, P-384, Ed25519 or a long secret)"
+    )]
+    NoUsableKey,
+}
+
+/// A [`KeyError`] with its file or URL.
+#[derive(Debug, thiserror::Error)]
+#[error("{origin} cannot be used: {cause}")]
+pub(crate) struct UnusableKeys {
+    origin: String,
+    cause: KeyError,
+}
+
+impl KeyError {
+    pub(super) fn at(self, origin: impl Display) -> UnusableKeys {
+        UnusableKeys {
+            origin: origin.to_string(),
+            cause: self,
+        }
+    }
+}
+
 /// The values that a token must have. A token with an audience is refused if none is expected
 /// (RFC 7519 §4.1.3).
 #[derive(Clone, Copy)]
@@ -58,7 +110,7 @@ pub(super) fn header(token: &str) -> Result<Header, BearerError> {
 
 impl Keys {
     /// Reads shared secrets, one on each line.
-    pub(super) fn of_secrets(text: &str) -> Result<Self, String> {
+    pub(super) fn of_secrets(text: &str) -> Result<Self, KeyError> {
         let key = |secret: &str| {
             let key = DecodingKey::from_secret(secret.as_bytes()).ok()?;
             Some(Key {
@@ -76,12 +128,9 @@ impl Keys {
 
     /// Reads public keys: a JWK set, one JWK, or keys and certificates as PEM. Keys for other
     /// purposes are skipped.
-    pub(super) fn of_public(text: &str) -> Result<Self, String> {
+    pub(super) fn of_public(text: &str) -> Result<Self, KeyError> {
         if let Ok(json) = serde_json::from_str::<Value>(text) {
-            let keys = json["keys"]
-                .as_array()
-                .map_or(std::slice::from_ref(&json), Vec::as_slice);
-            return Self::of(keys.iter().take(ENTRIES_MAX).filter_map(Key::of_jwk));
+            return Self::of_json(&json);
         }
         let read = |block: &str| {
             let block = format!("-----BEGIN{block}").into_bytes();
@@ -91,11 +140,19 @@ impl Keys {
         Self::of(text.split("-----BEGIN").skip(1).filter_map(read))
     }
 
-    fn of(keys: impl Iterator<Item = Key>) -> Result<Self, String> {
+    /// Reads a JWK set, or one JWK.
+    pub(super) fn of_json(json: &Value) -> Result<Self, KeyError> {
+        let entries = json["keys"]
+            .as_array()
+            .map_or(std::slice::from_ref(json), Vec::as_slice);
+        let read = |entry: &Value| Key::of_jwk(&lenient::object(entry));
+        Self::of(entries.iter().take(ENTRIES_MAX).filter_map(read))
+    }
+
+    fn of(keys: impl Iterator<Item = Key>) -> Result<Self, KeyError> {
         let keys: Vec<_> = keys.take(KEYS_MAX).collect();
-        let why = "it has no usable key for signatures (RSA with 2048 to 8192 bits, P-256, P-384, Ed25519 or a long secret)";
         if keys.is_empty() {
-            Err(why.to_owned())
+            Err(KeyError::NoUsableKey)
         } else {
             Ok(Self(keys))
         }
@@ -205,42 +262,46 @@ impl Key {
         })
     }
 
-    fn of_jwk(jwk: &Value) -> Option<Self> {
-        let text = |name: &str| jwk[name].as_str();
-        let bytes = |name: &str| {
+    fn of_jwk(jwk: &Jwk) -> Option<Self> {
+        let bytes = |member: &Lenient<String>| {
             URL_SAFE_NO_PAD
-                .decode(text(name)?.trim_end_matches('='))
+                .decode(member.as_deref()?.trim_end_matches('='))
                 .ok()
         };
-        let number = |name: &str| BigNum::from_slice(&bytes(name)?).ok();
+        let number = |member: &Lenient<String>| BigNum::from_slice(&bytes(member)?).ok();
         let point = |curve| {
             let group = EcGroup::from_curve_name(curve).ok()?;
-            let x = number("x")?;
-            let y = number("y")?;
+            let x = number(&jwk.x)?;
+            let y = number(&jwk.y)?;
             PKey::from_ec_key(EcKey::from_public_key_affine_coordinates(&group, &x, &y).ok()?).ok()
         };
-        let may_verify = jwk["key_ops"]
-            .as_array()
+        let may_verify = jwk
+            .key_ops
+            .as_ref()
             .is_none_or(|all| all.iter().any(|name| name == "verify"));
-        let key = match (text("kty")?, text("crv")) {
-            _ if !may_verify || text("use").is_some_and(|purpose| purpose != "sig") => return None,
+        let is_for_signatures = jwk.purpose.as_deref().is_none_or(|it| it == "sig");
+        let key = match (jwk.kty.as_deref()?, jwk.crv.as_deref()) {
+            _ if !may_verify || !is_for_signatures => return None,
             ("RSA", _) => {
-                PKey::from_rsa(Rsa::from_public_components(number("n")?, number("e")?).ok()?)
+                PKey::from_rsa(Rsa::from_public_components(number(&jwk.n)?, number(&jwk.e)?).ok()?)
                     .ok()?
             }
             ("EC", Some("P-256")) => point(Nid::X9_62_PRIME256V1)?,
             ("EC", Some("P-384")) => point(Nid::SECP384R1)?,
             ("OKP", Some("Ed25519")) => {
-                PKey::public_key_from_raw_bytes(&bytes("x")?, Id::ED25519).ok()?
+                PKey::public_key_from_raw_bytes(&bytes(&jwk.x)?, Id::ED25519).ok()?
             }
             _ => return None,
         };
         let mut key = Self {
-            id: text("kid").map(str::to_owned),
+            id: jwk.kid.0.clone(),
             ..Self::of_public(&key)?
         };
-        key.algorithms
-            .retain(|own| text("alg").is_none_or(|name| name.parse().ok() == Some(*own)));
+        key.algorithms.retain(|own| {
+            jwk.alg
+                .as_deref()
+                .is_none_or(|name| name.parse().ok() == Some(*own))
+        });
         (!key.algorithms.is_empty()).then_some(key)
     }
 }

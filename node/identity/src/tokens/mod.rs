@@ -27,10 +27,10 @@ use muster_proto::sasl::{External, Failure, Hash, Refusal, Source};
 use self::claims::{Capitals, Claims};
 use self::fetched::Fetched;
 use self::jwt::JwtIssuer;
-use self::keys::{Expected, Keys};
+use self::keys::{Expected, Keys, UnusableKeys};
 use self::oidc::OpenIdProvider;
 use super::NO_ID;
-use super::web_client::{Request, WebClient};
+use super::web_client::WebClient;
 
 /// The timeout of one request to an issuer.
 const REQUEST_TIME_MAX: Duration = Duration::from_secs(5);
@@ -66,7 +66,7 @@ impl TokenSource {
         domain: &str,
         settings: &AccountSources,
         rules: &Federation,
-    ) -> Result<Option<Self>, String> {
+    ) -> Result<Option<Self>, UnusableKeys> {
         let directory = settings
             .ldap
             .as_ref()
@@ -239,14 +239,8 @@ impl PublishedKeys {
         expected: Expected<'_>,
     ) -> Result<Claims, BearerError> {
         let fetch = async {
-            let set: serde_json::Value = client
-                .send(Request {
-                    url,
-                    ..Request::default()
-                })
-                .await?
-                .json(url)?;
-            Keys::of_public(&set.to_string()).map_err(|why| format!("{url} cannot be used: {why}"))
+            let set = client.document(url).await?;
+            Keys::of_json(&set).map_err(|error| error.at(url).to_string())
         };
         let keys = self
             .0

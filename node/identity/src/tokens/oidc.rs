@@ -7,6 +7,7 @@ use std::time::Duration;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use muster_actors::{CodeFlow, Logout, Refresh, ShareKey, now};
+use muster_base::lenient::{self, Lenient};
 use muster_config::accounts::Oidc;
 use muster_config::is_confidential;
 use muster_proto::accounts::single_sign_on::RefreshToken;
@@ -15,6 +16,7 @@ use muster_proto::machine::Timestamp;
 use muster_proto::sasl::bearer::BearerError::{self, Unavailable};
 use muster_proto::sasl::bearer::is_jwt;
 use serde::Deserialize;
+use serde_json::{Map, Value};
 use url::{Url, form_urlencoded};
 
 use super::claims::{Capitals, Claims};
@@ -60,11 +62,23 @@ struct Metadata {
     scopes_supported: Option<Vec<String>>,
 }
 
-/// The answer of the token endpoint.
+/// The members that the token endpoint must return for a code.
 #[derive(Deserialize)]
 struct Tokens {
     id_token: String,
     access_token: String,
+}
+
+/// The optional members of an answer of the token endpoint (RFC 6749 §5).
+#[derive(Default, Deserialize)]
+pub(super) struct TokenAnswer {
+    access_token: Lenient<String>,
+    refresh_token: Lenient<String>,
+    refresh_expires_in: Lenient<u64>,
+    refresh_token_expires_in: Lenient<u64>,
+    pub(super) error: Lenient<String>,
+    /// Entra ID explains its errors by these numbers.
+    pub(super) error_codes: Lenient<Vec<Lenient<u64>>>,
 }
 
 impl OpenIdProvider {
@@ -105,14 +119,7 @@ impl OpenIdProvider {
         let fetch = async {
             let url = discovery_url(base);
             let issuer = &self.settings.issuer;
-            let found: Metadata = self
-                .client
-                .send(Request {
-                    url: &url,
-                    ..Request::default()
-                })
-                .await?
-                .json(&url)?;
+            let found: Metadata = self.client.document(&url).await?;
             if base == issuer && found.issuer != *issuer {
                 return Err(format!(
                     "the provider's name is {:?}; set issuer to exactly this text",
@@ -251,7 +258,7 @@ impl OpenIdProvider {
             authorization: Some(&format!("Bearer {token}")),
             share,
         };
-        let response = self.client.send(request).await.map_err(Unavailable)?;
+        let response = self.client.send(request).await?;
 
         let mut claims: Claims = response
             .json("the information on a token")
@@ -268,8 +275,7 @@ impl OpenIdProvider {
         form: &[(&str, &str)],
         share: ShareKey,
     ) -> Result<Response, BearerError> {
-        let response = self.attempt(url, form, share).await;
-        match response.map_err(|failure| Unavailable(failure.reason))? {
+        match self.attempt(url, form, share).await? {
             Response { status: 401, .. } => {
                 self.client.count_unusable();
                 Err(Unavailable(
@@ -298,8 +304,8 @@ impl OpenIdProvider {
             .as_ref()
             .map(secret_text)
             .transpose()
-            .map_err(|reason| Failure {
-                reason,
+            .map_err(|error| Failure {
+                reason: error.to_string(),
                 is_answered: true,
             })?;
         let authorization = secret.map(|secret| basic(&encoded(client_id), &encoded(&secret)));
@@ -313,7 +319,7 @@ impl OpenIdProvider {
             authorization: authorization.as_deref(),
             share,
         };
-        self.client.attempt(request).await
+        self.client.send(request).await
     }
 
     /// The user of verified claims. If they lack the name, the UserInfo endpoint has it (OpenID
@@ -344,7 +350,7 @@ impl OpenIdProvider {
                     authorization: Some(&authorization),
                     share,
                 };
-                let response = self.client.send(request).await.map_err(Unavailable)?;
+                let response = self.client.send(request).await?;
                 let mut info = response
                     .json::<Claims>("UserInfo")
                     .ok()
@@ -452,7 +458,8 @@ impl OpenIdProvider {
             .await?;
         // The provider has accepted the user just now, whatever its clock says.
         user.issued = Some(sent);
-        let answer = response.json("the tokens of a code").map_err(invalid)?;
+        let members: Map<String, Value> = response.json("the tokens of a code").map_err(invalid)?;
+        let answer = lenient::object(&Value::Object(members));
         Ok((user, self.refresh_token(&answer, sent)))
     }
 
@@ -480,15 +487,15 @@ impl OpenIdProvider {
     }
 
     /// The refresh token in the answer to a request of the time `sent`.
-    fn refresh_token(&self, answer: &Claims, sent: Timestamp) -> Option<RefreshToken> {
+    fn refresh_token(&self, answer: &TokenAnswer, sent: Timestamp) -> Option<RefreshToken> {
         // No standard names the lifetime. Keycloak writes zero for an unlimited one.
-        let seconds = ["refresh_expires_in", "refresh_token_expires_in"]
-            .iter()
-            .find_map(|name| answer.0.get(*name)?.as_u64())
+        let seconds = answer
+            .refresh_expires_in
+            .or(*answer.refresh_token_expires_in)
             .filter(|seconds| *seconds > 0);
 
         Some(RefreshToken {
-            secret: answer.text("refresh_token")?.to_owned(),
+            secret: filled(&answer.refresh_token)?.to_owned(),
             client: self.client_name(),
             expires: seconds.map(|it| Timestamp(sent.0.saturating_add(it.saturating_mul(1_000)))),
         })
@@ -524,18 +531,20 @@ impl OpenIdProvider {
             Err(failure) => return Refresh::Unanswered(failure.reason),
         };
 
-        let answer: Claims = serde_json::from_str(&response.body).unwrap_or_default();
+        let json = serde_json::from_str(&response.body).unwrap_or_default();
+        let answer: TokenAnswer = lenient::object(&json);
         if answer.demands_login() {
             Refresh::LoginDemanded
         } else if answer
-            .text("error")
+            .error
+            .as_deref()
             .is_some_and(|error| REFUSALS.contains(&error))
         {
             if response.is_repeated {
                 return Refresh::Unanswered("the connection broke before the answer".into());
             }
             Refresh::Refused
-        } else if response.status == 200 && answer.text("access_token").is_some() {
+        } else if response.status == 200 && filled(&answer.access_token).is_some() {
             Refresh::Accepted(
                 self.refresh_token(&answer, sent)
                     .unwrap_or_else(|| token.clone()),
@@ -550,15 +559,9 @@ impl OpenIdProvider {
     }
 
     pub(super) async fn probe(&self) -> Result<(), BearerError> {
-        let url = self.discovery_url();
-        let request = Request {
-            url: &url,
-            ..Request::default()
-        };
-
-        let response = self.client.send(request).await.map_err(Unavailable)?;
-        response
-            .json::<Metadata>(&url)
+        self.client
+            .document::<Metadata>(&self.discovery_url())
+            .await
             .map(drop)
             .map_err(Unavailable)
     }
@@ -577,6 +580,11 @@ impl OpenIdProvider {
             is_of_one_session: claims.text("sid").is_some(),
         })
     }
+}
+
+/// A text that is not empty.
+fn filled(member: &Lenient<String>) -> Option<&str> {
+    member.as_deref().filter(|text| !text.is_empty())
 }
 
 fn discovery_url(base: &str) -> String {
