@@ -20,6 +20,7 @@ use std::time::Duration;
 use muster_actors::System;
 use muster_actors::tasks::{Next, report_progress};
 use muster_certificates::{Certificate, Certificates, DomainCertificate, Names};
+use muster_cluster::Member;
 use muster_config::{Acme, Config, is_public_name};
 use muster_proto::store::StoreError;
 use muster_tenant_state::domains::StoredDomains;
@@ -128,16 +129,8 @@ impl Renewer {
         let stored = self.receive(domain, state, records.certificate.take());
         domain.status.store(Arc::new(records.status.clone()));
 
-        let members: Vec<_> = self
-            .system
-            .members()
-            .into_iter()
-            .map(|seen| seen.member)
-            .collect();
-        let Some(me) = members
-            .iter()
-            .find(|member| member.node.as_str() == self.node)
-        else {
+        let members = self.members();
+        let Some(me) = self.own_member(&members) else {
             return Ok(());
         };
         let names = Names::clone(&domain.names.load())
@@ -239,6 +232,18 @@ impl Renewer {
                 self.store.key.encrypt(&domain.name, &record)?,
             )
             .await
+    }
+
+    fn members(&self) -> Vec<Member> {
+        let all = self.system.members().into_iter();
+        all.map(|seen| seen.member).collect()
+    }
+
+    /// `None`: the view does not list this node.
+    fn own_member<'a>(&self, members: &'a [Member]) -> Option<&'a Member> {
+        members
+            .iter()
+            .find(|member| member.node.as_str() == self.node)
     }
 
     /// Whether this node orders the certificates. `nodes` are those that use ACME for the domain.

@@ -50,16 +50,8 @@ impl Renewer {
         if !self.system.options().sites.is_primary() {
             return Ok(());
         }
-        let members: Vec<_> = self
-            .system
-            .members()
-            .into_iter()
-            .map(|seen| seen.member)
-            .collect();
-        let Some(me) = members
-            .iter()
-            .find(|member| member.node.as_str() == self.node)
-        else {
+        let members = self.members();
+        let Some(me) = self.own_member(&members) else {
             return Ok(());
         };
         if round.announced != me.incarnation {
