@@ -277,7 +277,11 @@ const ARROWS: &[(&str, &[&str], &[&str])] = &[
     ("tests/mutation", &[], &[]),
     ("tests/tidy", &[], &[]),
     ("tests/kit", &["muster-xml", "muster-dev"], &[]),
-    ("tests/testbed", &["muster-xml", "muster-dev"], &[]),
+    (
+        "tests/testbed",
+        &["muster-xml", "muster-dev", "muster-kit"],
+        &[],
+    ),
     (
         "tests/bench",
         &[
@@ -285,6 +289,7 @@ const ARROWS: &[(&str, &[&str], &[&str])] = &[
             "muster-store",
             "muster-demo",
             "muster-dev",
+            "muster-kit",
             "muster-testbed",
         ],
         &[],

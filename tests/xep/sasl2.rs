@@ -4,7 +4,7 @@
 //! resumes a session.
 
 use base64::{Engine, engine::general_purpose::STANDARD};
-use muster_kit::client::scram::Scram;
+use muster_kit::protocol::sasl::Scram;
 use muster_proto::Element;
 use muster_tests::setup::chat;
 use muster_tests::stage::PASSWORD;

@@ -1,9 +1,10 @@
 //! Sessions log in, lose their connection, and resume at another node.
 
+use muster_kit::protocol::xml;
 use muster_testbed::client::{ClientId, Clients, Loss, LossCause};
 use rand::RngExt;
 
-use super::session::{SessionState, WrongCount};
+use super::session::SessionState;
 use super::{ASK_EVERY, TrafficDriver};
 use crate::history::{
     ClientCommand, ClientCounts, Disconnection, FailedResumption, SessionRecord, Violation,
@@ -100,14 +101,7 @@ impl TrafficDriver {
                 history.messages[message].acked_at.get_or_insert(now);
             }),
             Err(wrong) => {
-                let what = match wrong {
-                    WrongCount::Falls { from, to } => {
-                        format!("client {id}: h fell from {from} to {to}")
-                    }
-                    WrongCount::Exceeds { sent, h } => {
-                        format!("client {id}: h is {h}, but only {sent} stanzas were sent")
-                    }
-                };
+                let what = format!("client {id}: {wrong}");
                 history.violations.push(Violation {
                     at: now,
                     invariant: "h-is-exact",
@@ -175,7 +169,7 @@ impl TrafficDriver {
                     };
                     if session.asked_at.is_none() && now > session.last_ask + pause {
                         (session.asked_at, session.last_ask) = (Some(now), now);
-                        clients.send_raw(id, b"<r xmlns='urn:xmpp:sm:3'/>");
+                        clients.send_raw(id, xml::ACK_REQUEST.as_bytes());
                     }
                 }
                 SessionState::LoggingIn { since }

@@ -4,6 +4,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use muster_kit::protocol::{Unacked, WrongCount};
 use muster_testbed::client::{Loss, ResumeState};
 
 use crate::history::{MessageId, SessionId};
@@ -35,11 +36,10 @@ pub(super) struct Session {
     pub(super) previous_node: usize,
     pub(super) id: Option<SessionId>,
     previd: Option<String>,
-    queue: VecDeque<Entry>,
-    /// The number of queued stanzas that were written in this session.
-    written: usize,
-    /// The number of stanzas that the server has acknowledged in this session.
-    acked: u32,
+    /// The stanzas that were written in this session.
+    written: Unacked<Entry>,
+    /// The stanzas that wait for a connection.
+    unwritten: VecDeque<Entry>,
     /// When the connection was lost, if it is.
     pub(super) lost_at: Option<Duration>,
     /// Why it was lost the last time.
@@ -53,15 +53,6 @@ pub(super) struct Session {
     pub(super) heard_at: Duration,
 }
 
-/// An impossible acknowledgement.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum WrongCount {
-    /// The number is lower than the last one.
-    Falls { from: u32, to: u32 },
-    /// More than was sent.
-    Exceeds { sent: u32, h: u32 },
-}
-
 impl Session {
     pub(super) fn new() -> Self {
         Self {
@@ -70,9 +61,8 @@ impl Session {
             previous_node: 0,
             id: None,
             previd: None,
-            queue: VecDeque::new(),
-            written: 0,
-            acked: 0,
+            written: Unacked::default(),
+            unwritten: VecDeque::new(),
             lost_at: None,
             last_loss: Loss::other(""),
             tried: vec![],
@@ -91,13 +81,14 @@ impl Session {
 
     /// Queues a stanza.
     pub(super) fn push(&mut self, stanza: Vec<u8>, message: Option<MessageId>) {
-        self.queue.push_back(Entry { stanza, message });
+        self.unwritten.push_back(Entry { stanza, message });
     }
 
     /// Returns the unwritten stanzas and marks them as written.
     pub(super) fn write(&mut self) -> impl Iterator<Item = (&[u8], Option<MessageId>)> {
-        let from = std::mem::replace(&mut self.written, self.queue.len());
-        self.queue
+        let from = self.written.len();
+        self.written.extend(self.unwritten.drain(..));
+        self.written
             .iter()
             .skip(from)
             .map(|entry| (entry.stanza.as_slice(), entry.message))
@@ -106,8 +97,8 @@ impl Session {
     /// A new session begins. Stanzas that the old one had written are dropped, because the server
     /// may have handled them. The rest is sent in the new session.
     pub(super) fn begin(&mut self, session_id: SessionId, previd: Option<String>) {
-        self.queue.drain(..self.written);
-        (self.id, self.previd, self.written, self.acked) = (Some(session_id), previd, 0, 0);
+        self.written = Unacked::default();
+        (self.id, self.previd) = (Some(session_id), previd);
     }
 
     /// The client closes the session.
@@ -118,52 +109,35 @@ impl Session {
 
     /// Handles an acknowledgement. Returns the newly acknowledged messages.
     pub(super) fn handled(&mut self, h: u32) -> Result<Vec<MessageId>, WrongCount> {
-        let sent = self.sent();
-        let more = h.wrapping_sub(self.acked);
-        if more > u32::MAX / 2 {
-            return Err(WrongCount::Falls {
-                from: self.acked,
-                to: h,
-            });
-        }
-        let more = usize::try_from(more).unwrap_or(usize::MAX);
-        if more > self.written {
-            return Err(WrongCount::Exceeds { sent, h });
-        }
-        self.acked = h;
-        self.written -= more;
-        Ok(self
-            .queue
-            .drain(..more)
-            .filter_map(|entry| entry.message)
-            .collect())
+        let entries = self.written.acknowledge(h)?;
+        Ok(entries.filter_map(|entry| entry.message).collect())
     }
 
     /// The session was resumed. Unhandled stanzas are sent again.
     pub(super) fn resend(&mut self) {
-        // The queue has only unacknowledged stanzas, so all of it is written again.
-        self.written = 0;
+        let mut again = self.written.take();
+        again.append(&mut self.unwritten);
+        self.unwritten = again;
     }
 
     /// How many stanzas of this session were written.
     pub(super) fn sent(&self) -> u32 {
-        self.acked
-            .wrapping_add(u32::try_from(self.written).unwrap_or(u32::MAX))
+        self.written.sent()
     }
 
     /// How many the server has handled.
     pub(super) fn acked(&self) -> u32 {
-        self.acked
+        self.written.acked()
     }
 
     /// Whether the session has unacknowledged or unwritten stanzas.
     pub(super) fn has_unacked(&self) -> bool {
-        !self.queue.is_empty()
+        self.unacked() > 0
     }
 
     /// How many stanzas are not acknowledged, or not written yet.
     pub(super) fn unacked(&self) -> usize {
-        self.queue.len()
+        self.written.len() + self.unwritten.len()
     }
 
     pub(super) fn is_online(&self) -> bool {
@@ -189,12 +163,13 @@ mod tests {
     fn acknowledged_stanzas_are_not_repeated() {
         let mut session = session(5);
         assert_eq!(session.handled(2), Ok(vec![0, 1]));
+        session.push(vec![b'y'], Some(5));
         session.resend();
         let again: Vec<_> = session.write().map(|(_, message)| message).collect();
-        assert_eq!(again, [Some(2), Some(3), Some(4)]);
+        assert_eq!(again, [Some(2), Some(3), Some(4), Some(5)]);
         assert_eq!(
-            (session.handled(5), session.has_unacked()),
-            (Ok(vec![2, 3, 4]), false)
+            (session.handled(6), session.has_unacked()),
+            (Ok(vec![2, 3, 4, 5]), false)
         );
     }
 

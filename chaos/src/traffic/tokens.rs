@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use base64::{Engine, engine::general_purpose::STANDARD};
-use muster_testbed::client::{ClientId, attribute, hmac_sha256, plain};
+use muster_kit::protocol::{sasl, xml};
+use muster_testbed::client::{ClientId, attribute};
 
 use super::{Size, Traffic};
 use crate::driver::TrafficContext;
@@ -197,24 +197,16 @@ impl TokenClient {
     ) -> anyhow::Result<Outcome> {
         stream.set_read_timeout(Some(self.answer_time_max))?;
         let (mechanism, initial) = match token {
-            None => ("PLAIN", plain(&self.user, &self.password)),
-            Some(token) => {
-                let proof = hmac_sha256(token.as_bytes(), b"Initiator")?;
-                (
-                    MECHANISM,
-                    STANDARD.encode([self.user.as_bytes(), &[0], &proof].concat()),
-                )
-            }
+            None => (
+                "PLAIN",
+                sasl::plain(&self.user, &self.password).into_bytes(),
+            ),
+            Some(token) => (MECHANISM, sasl::hashed_token(&self.user, token)?),
         };
-        let domain = &self.domain;
-        write!(
-            stream,
-            "<?xml version='1.0'?><stream:stream to='{domain}' version='1.0' xmlns='jabber:client' \
-             xmlns:stream='http://etherx.jabber.org/streams'><authenticate xmlns='urn:xmpp:sasl:2' \
-             mechanism='{mechanism}'><initial-response>{initial}</initial-response>\
-             <user-agent id='tokens-{}'/>{extension}</authenticate>",
-            self.client
-        )?;
+        let inline = format!("<user-agent id='tokens-{}'/>{extension}", self.client);
+        let header = xml::header(&self.domain);
+        let request = xml::authenticate(mechanism, &initial, &inline);
+        write!(stream, "{}{header}{request}", xml::DECLARATION)?;
         let mut text = String::new();
         let mut buffer = [0; 4096];
         loop {

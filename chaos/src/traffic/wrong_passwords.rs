@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use base64::{Engine, engine::general_purpose::STANDARD};
+use muster_kit::protocol::{sasl, xml};
 use muster_testbed::client::ClientId;
 use rustix::net::{AddressFamily, SocketFlags, SocketType, bind, connect, socket_with};
 
@@ -21,7 +22,6 @@ const DEVICES: usize = 20;
 /// The interval between two attempts, of all devices together.
 const INTERVAL: Duration = Duration::from_millis(200);
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(4);
-const SASL: &str = "urn:ietf:params:xml:ns:xmpp-sasl";
 /// A proof of SCRAM-SHA-1 that needs no key derivation.
 const WRONG_PROOF: [u8; 20] = [0; 20];
 
@@ -84,22 +84,19 @@ fn connect_from(source: Option<SocketAddr>, node: SocketAddr) -> std::io::Result
 /// Answers a SCRAM challenge (RFC 5802) with a wrong proof, and waits for the failure.
 fn fail_login(mut stream: TcpStream, domain: &str, user: &str) -> anyhow::Result<()> {
     stream.set_read_timeout(Some(ANSWER_TIME_MAX))?;
-    let first = STANDARD.encode(format!("n,,n={user},r=fyko+d2lbbFgONRv9qkxdawL"));
-    let request = format!(
-        "<stream:stream to='{domain}' version='1.0' xmlns='jabber:client' xmlns:stream='http://etherx.jabber.org/streams'>\
-         <auth xmlns='{SASL}' mechanism='SCRAM-SHA-1'>{first}</auth>"
-    );
+    let first = format!("n,,n={user},r=fyko+d2lbbFgONRv9qkxdawL");
+    let request = xml::header(domain) + &xml::auth("SCRAM-SHA-1", Some(&first));
     stream.write_all(request.as_bytes())?;
 
     let challenge = read_content(&mut stream, "</challenge>")?;
-    let challenge = String::from_utf8(STANDARD.decode(challenge)?)?;
+    let challenge = sasl::decode(&challenge)?;
     let nonce = challenge
         .split(',')
         .find(|field| field.starts_with("r="))
         .context("no nonce")?;
 
-    let last = STANDARD.encode(format!("c=biws,{nonce},p={}", STANDARD.encode(WRONG_PROOF)));
-    stream.write_all(format!("<response xmlns='{SASL}'>{last}</response>").as_bytes())?;
+    let last = format!("c=biws,{nonce},p={}", STANDARD.encode(WRONG_PROOF));
+    stream.write_all(xml::response(&last).as_bytes())?;
     read_content(&mut stream, "</failure>").map(drop)
 }
 

@@ -1,5 +1,5 @@
 //! The tools that all tests share: a blocking XMPP client, waiting, and free ports. Each
-//! panics if it fails.
+//! panics if it fails. The module [`protocol`] has the parts that other test clients use too.
 //!
 //! [`muster_dev`] has the launchers of databases and the proxy that delays and cuts, because
 //! `muster up` needs them too.
@@ -9,6 +9,7 @@
 pub mod client;
 pub mod duplicates;
 pub mod platform;
+pub mod protocol;
 
 use std::fmt::Debug;
 use std::net::SocketAddr;

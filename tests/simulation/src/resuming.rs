@@ -4,9 +4,7 @@
 //! The proxy is a task of the simulation. So it also resumes while its client waits at
 //! another connection.
 
-use std::collections::VecDeque;
-
-use muster_proto::ns::SM;
+use muster_kit::protocol::{Unacked, xml};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender};
 
@@ -26,9 +24,7 @@ pub(crate) struct ResumingProxy {
     login: Vec<String>,
     id: String,
     received: u32,
-    /// The number of the client's stanzas before `unacked`.
-    acked: usize,
-    unacked: VecDeque<String>,
+    unacked: Unacked<String>,
     is_closing: bool,
 }
 
@@ -43,7 +39,6 @@ impl ResumingProxy {
             login,
             id,
             received: 0,
-            acked: 0,
             unacked,
             is_closing: false,
         }
@@ -80,8 +75,7 @@ impl ResumingProxy {
             self.pass_on(answer);
         }
         let bound = self.exchange(&writes.recv().await?).await?;
-        self.write(&format!("<enable xmlns='{SM}' resume='true'/>"))
-            .await;
+        self.write(xml::ENABLE_RESUMPTION).await;
         let enabled = self.next().await?;
         self.id = enabled
             .attr("id")
@@ -96,13 +90,9 @@ impl ResumingProxy {
         for text in self.login.clone() {
             self.exchange(&text).await?;
         }
-        self.write(&format!(
-            "<resume xmlns='{SM}' previd='{}' h='{}'/>",
-            self.id, self.received
-        ))
-        .await;
+        self.write(&xml::resume(&self.id, self.received)).await;
         let resumed = self.next().await.filter(|answer| answer.name == "resumed");
-        let Some(handled) = resumed.and_then(|it| it.attr("h")?.parse::<usize>().ok()) else {
+        let Some(handled) = resumed.and_then(|it| it.attr("h")?.parse::<u32>().ok()) else {
             // The server may have handled the end of the stream.
             self.pass_on(if self.is_closing {
                 CLOSE.into()
@@ -111,8 +101,9 @@ impl ResumingProxy {
             });
             return None;
         };
-        self.unacked.drain(..handled - self.acked);
-        self.acked = handled;
+        if let Err(wrong) = self.unacked.acknowledge(handled) {
+            panic!("{wrong}");
+        }
         let text: String = self
             .unacked
             .iter()
@@ -151,8 +142,7 @@ impl ResumingProxy {
     async fn receive(&mut self, element: Element) -> Option<()> {
         self.received += u32::from(element.is_stanza());
         if (element.is_stanza() || element.name == "r") && !self.is_closing {
-            self.write(&format!("<a xmlns='{SM}' h='{}'/>", self.received))
-                .await;
+            self.write(&xml::ack(self.received)).await;
         }
         let is_end = element.xml == CLOSE;
         if !matches!(element.name.as_str(), "r" | "a") {

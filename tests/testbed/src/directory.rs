@@ -9,9 +9,10 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use muster_dev::child::Process;
 use muster_dev::slapd::{self, Ports, Slapd};
+use muster_kit::protocol::xml;
 use rustix::process::Signal;
 
-use crate::client::{Accounts, plain, scram_keys};
+use crate::client::{Accounts, scram_keys};
 
 /// The number of servers.
 pub const SERVERS: usize = 2;
@@ -112,12 +113,7 @@ impl Directory {
     pub fn authenticate(&self, node: SocketAddr, user: &str) -> anyhow::Result<String> {
         let mut stream = TcpStream::connect(node)?;
         stream.set_read_timeout(Some(ANSWER_TIME_MAX))?;
-        let domain = self.domain;
-        let message = plain(user, &self.password);
-        let request = format!(
-            "<stream:stream to='{domain}' version='1.0' xmlns='jabber:client' xmlns:stream='http://etherx.jabber.org/streams'>\
-             <auth xmlns='urn:ietf:params:xml:ns:xmpp-sasl' mechanism='PLAIN'>{message}</auth>"
-        );
+        let request = xml::header(self.domain) + &xml::auth_plain(user, &self.password);
         stream.write_all(request.as_bytes())?;
         let mut text = String::new();
         let mut buffer = [0; 4096];

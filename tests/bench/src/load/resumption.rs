@@ -1,15 +1,13 @@
 //! The state that a client keeps to resume a session (XEP-0198 §5).
 
-use std::collections::VecDeque;
-
+use muster_kit::protocol::Unacked;
 use muster_testbed::client::{ResumeState, attribute};
 
 /// The id of a session, and its unacknowledged stanzas.
 #[derive(Debug, Default)]
 pub(super) struct ResumableSession {
     id: Option<Box<str>>,
-    sent: u32,
-    unacked: VecDeque<Box<[u8]>>,
+    unacked: Unacked<Box<[u8]>>,
 }
 
 impl ResumableSession {
@@ -31,8 +29,7 @@ impl ResumableSession {
 
     /// A stanza was sent.
     pub(super) fn sent(&mut self, stanza: &[u8]) {
-        self.sent = self.sent.wrapping_add(1);
-        self.unacked.push_back(stanza.into());
+        self.unacked.push(stanza.into());
     }
 
     /// Handles an element that may be an acknowledgement.
@@ -46,13 +43,11 @@ impl ResumableSession {
 
     /// Removes the stanzas that `h` acknowledges.
     pub(super) fn acked(&mut self, h: u32) {
-        let open = self.sent.wrapping_sub(h) as usize;
-        // An acknowledgement of stanzas that were never sent is ignored.
-        if open <= self.unacked.len() {
-            self.unacked.drain(..self.unacked.len() - open);
-            if self.unacked.is_empty() {
-                self.unacked = VecDeque::new();
-            }
+        // A benchmark ignores an impossible count.
+        drop(self.unacked.acknowledge(h));
+        if self.unacked.is_empty() {
+            // A million idle clients must not keep their buffers.
+            drop(self.unacked.take());
         }
     }
 

@@ -4,10 +4,8 @@ use std::sync::LazyLock;
 
 use data_encoding::BASE64;
 use jiff::{SignedDuration, Timestamp};
-use openssl::hash::{MessageDigest, hash};
-use openssl::pkcs5::pbkdf2_hmac;
-use openssl::pkey::PKey;
-use openssl::sign::Signer;
+use muster_kit::protocol::sasl;
+use openssl::hash::MessageDigest;
 
 /// The password of all accounts.
 pub(super) const PASSWORD: &str = "bench-password";
@@ -131,16 +129,11 @@ impl Keys {
     }
 
     fn derive(mechanism: &'static str, digest: MessageDigest) -> anyhow::Result<Self> {
-        let mut salted = vec![0; digest.size()];
-        let (password, salt) = (PASSWORD.as_bytes(), SALT.as_bytes());
-        pbkdf2_hmac(password, salt, ITERATIONS as usize, digest, &mut salted)?;
-
-        let key = PKey::hmac(&salted)?;
-        let sign = |text: &str| Signer::new(digest, &key)?.sign_oneshot_to_vec(text.as_bytes());
+        let keys = sasl::Keys::derive(digest, PASSWORD, SALT.as_bytes(), ITERATIONS)?;
         Ok(Self {
             mechanism,
-            stored: hash(digest, &sign("Client Key")?)?.to_vec(),
-            server: sign("Server Key")?,
+            stored: keys.stored,
+            server: keys.server,
         })
     }
 

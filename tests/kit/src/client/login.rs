@@ -1,11 +1,11 @@
 //! The steps of a login (RFC 6120 §4 to §7). Each is a separate method, so that a scene can
 //! deviate from them.
 
-use base64::{Engine, engine::general_purpose::STANDARD};
 use muster_xml::{Element, ns};
 
-use super::scram::Scram;
 use super::{Client, PATIENCE, StreamEvent};
+use crate::protocol::sasl::{self, Scram};
+use crate::protocol::xml;
 
 /// How a login ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -53,7 +53,7 @@ impl Client {
     ) -> Outcome {
         let user = &self.mask.name(user);
         match mechanism {
-            "PLAIN" => self.say_auth(mechanism, Some(&format!("\0{user}\0{password}"))),
+            "PLAIN" => self.say(&xml::auth_plain(user, password)),
             // Empty: the certificate names the account (XEP-0178 §2).
             "EXTERNAL" => self.say_auth(mechanism, Some("")),
             "ANONYMOUS" => self.say_auth(mechanism, Some("")),
@@ -96,11 +96,7 @@ impl Client {
     /// # Errors
     /// The server refuses, with this condition.
     pub fn bind(&mut self, resource: Option<&str>) -> Result<String, String> {
-        let wish = resource.map_or(String::new(), |name| format!("<resource>{name}</resource>"));
-        self.say(&format!(
-            "<iq type='set' id='bind'><bind xmlns='{}'>{wish}</bind></iq>",
-            ns::BIND
-        ));
+        self.say(&xml::bind("bind", resource));
         let answer = self.element();
         if answer.attr("type") == Some("error") {
             let error = answer
@@ -153,11 +149,7 @@ impl Client {
             return outcome(&challenge);
         }
         let answer = scram.answer(&decode(&challenge));
-        self.say(&format!(
-            "<response xmlns='{}'>{}</response>",
-            ns::SASL,
-            STANDARD.encode(answer)
-        ));
+        self.say(&xml::response(&answer));
         let last = self.element();
         let outcome = outcome(&last);
         if outcome == Outcome::Success {
@@ -171,15 +163,7 @@ impl Client {
 
     /// Begins a SASL exchange.
     pub fn say_auth(&mut self, mechanism: &str, response: Option<&str>) {
-        let response = match response {
-            None => String::new(),
-            Some("") => "=".to_owned(),
-            Some(text) => STANDARD.encode(text),
-        };
-        self.say(&format!(
-            "<auth xmlns='{}' mechanism='{mechanism}'>{response}</auth>",
-            ns::SASL
-        ));
+        self.say(&xml::auth(mechanism, response));
     }
 
     /// How the exchange ends.
@@ -240,6 +224,5 @@ fn outcome(element: &Element) -> Outcome {
 }
 
 fn decode(element: &Element) -> String {
-    let bytes = STANDARD.decode(element.text()).expect("base64");
-    String::from_utf8(bytes).expect("SCRAM is text")
+    sasl::decode(&element.text()).expect("SCRAM is text in base64")
 }

@@ -4,7 +4,6 @@ pub mod login;
 pub mod mask;
 mod parser;
 pub mod pipe;
-pub mod scram;
 mod text;
 
 use std::collections::VecDeque;

@@ -4,11 +4,11 @@
 use std::net::SocketAddr;
 use std::time::Instant;
 
-use base64::{Engine, engine::general_purpose::STANDARD};
 use muster_xml::ns;
 
 use super::pipe::Tcp;
 use super::{Client, LocalpartSuffix, Received};
+use crate::protocol::xml;
 
 impl Client {
     /// Connects without TLS.
@@ -24,11 +24,8 @@ impl Client {
             &format!("to='{domain}'"),
         ));
         component.until(" id='");
-        let proof = openssl::sha::sha1((component.until("'") + secret).as_bytes());
-        component.say(&format!(
-            "<handshake>{}</handshake>",
-            data_encoding::HEXLOWER.encode(&proof)
-        ));
+        let id = component.until("'");
+        component.say(&xml::handshake(&id, secret));
         component
     }
 
@@ -45,11 +42,7 @@ impl Client {
 
     /// Begins an exchange of XEP-0388 with these inline requests.
     pub fn say_sasl2(&mut self, mechanism: &str, initial: &[u8], inline: &str) {
-        self.say(&format!(
-            "<authenticate xmlns='urn:xmpp:sasl:2' mechanism='{mechanism}'>\
-             <initial-response>{}</initial-response>{inline}</authenticate>",
-            STANDARD.encode(initial)
-        ));
+        self.say(&xml::authenticate(mechanism, initial, inline));
     }
 
     /// The same for the device `phone`. Returns the first answer.

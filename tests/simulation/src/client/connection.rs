@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use base64::{Engine, engine::general_purpose::STANDARD};
+use muster_kit::protocol::xml;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 
@@ -111,11 +111,7 @@ impl Connection {
     pub async fn log_in(&mut self, user: &str, password: &str) -> Result<(), DisconnectReason> {
         self.header().await?;
 
-        let plain = STANDARD.encode(format!("\0{user}\0{password}"));
-        let auth = format!(
-            "<auth xmlns='urn:ietf:params:xml:ns:xmpp-sasl' mechanism='PLAIN'>{plain}</auth>"
-        );
-        self.send(&auth).await?;
+        self.send(&xml::auth_plain(user, password)).await?;
         self.expect("success").await?;
 
         self.restart();
@@ -124,10 +120,8 @@ impl Connection {
 
     /// Opens a stream, and reads its features.
     pub async fn header(&mut self) -> Result<(), DisconnectReason> {
-        self.send(&format!(
-            "<?xml version='1.0'?><stream:stream to='{DOMAIN}' version='1.0' xmlns='jabber:client' xmlns:stream='http://etherx.jabber.org/streams'>"
-        ))
-        .await?;
+        self.send(&[xml::DECLARATION, &xml::header(DOMAIN)].concat())
+            .await?;
         self.expect("stream:stream").await?;
         self.expect("stream:features").await.map(drop)
     }

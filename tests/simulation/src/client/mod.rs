@@ -9,6 +9,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use muster_kit::platform::PlatformProbe;
+use muster_kit::protocol::xml;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::external::domain_of;
@@ -237,13 +238,9 @@ impl Client {
         connection: &mut Connection,
         node: HostId,
     ) -> Result<(), DisconnectReason> {
-        connection
-            .send("<iq type='set' id='b'><bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'><resource>x</resource></bind></iq>")
-            .await?;
+        connection.send(&xml::bind("b", Some("x"))).await?;
         connection.expect("iq").await?;
-        connection
-            .send("<enable xmlns='urn:xmpp:sm:3' resume='true'/>")
-            .await?;
+        connection.send(xml::ENABLE_RESUMPTION).await?;
         let enabled = connection.expect("enabled").await?;
         self.sessions += 1;
         let id = enabled.attr("id").unwrap_or_default().to_owned();
@@ -307,8 +304,7 @@ impl Client {
         message: Option<Message>,
     ) -> Result<(), DisconnectReason> {
         if let Some(session) = &mut self.session {
-            session.sent = session.sent.wrapping_add(1);
-            session.unacked.push_back(UnackedStanza {
+            session.unacked.push(UnackedStanza {
                 xml: xml.clone(),
                 message,
             });
@@ -402,7 +398,7 @@ impl Client {
                     }
                     asked = Some(Instant::now());
                     asks = Instant::now() + ASK_EVERY;
-                    if let Err(lost) = connection.send("<r xmlns='urn:xmpp:sm:3'/>").await {
+                    if let Err(lost) = connection.send(xml::ACK_REQUEST).await {
                         return lost;
                     }
                 }
@@ -484,9 +480,7 @@ impl Client {
             }
             "r" => {
                 let h = self.session.as_ref().map_or(0, |session| session.received);
-                connection
-                    .send(&format!("<a xmlns='urn:xmpp:sm:3' h='{h}'/>"))
-                    .await?;
+                connection.send(&xml::ack(h)).await?;
             }
             _ if received.is_stanza() => {
                 if let Some(session) = &mut self.session {
@@ -521,9 +515,9 @@ impl Client {
         let Some(session) = &mut self.session else {
             return;
         };
-        match session.acknowledged(h) {
+        match session.unacked.acknowledge(h) {
             Ok(sent) => {
-                for message in sent.into_iter().filter_map(|sent| sent.message) {
+                for message in sent.filter_map(|sent| sent.message) {
                     self.oracle.acknowledged(&message, session.number);
                 }
             }

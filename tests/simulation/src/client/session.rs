@@ -1,7 +1,8 @@
 //! The state that a client needs to resume its session on another connection (XEP-0198).
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 
+use muster_kit::protocol::Unacked;
 use tokio::time::Instant;
 
 /// The type of a receiver.
@@ -77,12 +78,8 @@ pub struct Session {
     pub id: String,
     /// The number of received stanzas.
     pub received: u32,
-    /// The number of sent stanzas.
-    pub sent: u32,
-    /// The number of acknowledged stanzas.
-    pub acked: u32,
     /// The unacknowledged stanzas.
-    pub unacked: VecDeque<UnackedStanza>,
+    pub unacked: Unacked<UnackedStanza>,
     /// The occupants of each room, as this client was told.
     pub rooms: BTreeMap<usize, BTreeSet<String>>,
     /// Notifications that the client is not in a room any more. They may concern its former
@@ -93,24 +90,12 @@ pub struct Session {
 }
 
 impl Session {
-    /// Handles an acknowledgement. Returns the stanzas that it covers.
-    ///
-    /// # Errors The number is impossible.
-    pub fn acknowledged(&mut self, h: u32) -> Result<Vec<UnackedStanza>, String> {
-        if h < self.acked {
-            return Err(format!("h fell from {} to {h}", self.acked));
-        }
-        if h > self.sent {
-            return Err(format!("h is {h}, but only {} were sent", self.sent));
-        }
-        let fresh = usize::try_from(h - self.acked).unwrap_or(usize::MAX);
-        self.acked = h;
-        Ok(self.unacked.drain(..fresh).collect())
-    }
-
     /// Messages that the server may not have.
-    pub fn unacknowledged(self) -> impl Iterator<Item = Message> {
-        self.unacked.into_iter().filter_map(|sent| sent.message)
+    pub fn unacknowledged(mut self) -> impl Iterator<Item = Message> {
+        self.unacked
+            .take()
+            .into_iter()
+            .filter_map(|sent| sent.message)
     }
 
     /// Whether the client is in a room.

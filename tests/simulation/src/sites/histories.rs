@@ -5,7 +5,7 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use base64::{Engine, engine::general_purpose::STANDARD};
+use muster_kit::protocol::{sasl, xml};
 use tokio::task::spawn_local;
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -116,13 +116,10 @@ fn roles(rng: &mut Rng) -> Vec<Role> {
 async fn request_token(world: &World, site: SiteId, user: &str) -> Result<(), DisconnectReason> {
     let mut connection = Connection::dial(&world.site(site).network, 0, Port::Clients).await?;
     connection.header().await?;
-    let plain = STANDARD.encode(format!("\0{user}\0{PASSWORD}"));
+    let plain = sasl::plain(user, PASSWORD);
     let request = "<user-agent id='phone'/><request-token xmlns='urn:xmpp:fast:0' mechanism='HT-SHA-256-NONE'/>";
-    let start = "<authenticate xmlns='urn:xmpp:sasl:2' mechanism='PLAIN'>";
     connection
-        .send(&format!(
-            "{start}<initial-response>{plain}</initial-response>{request}</authenticate>"
-        ))
+        .send(&xml::authenticate("PLAIN", plain.as_bytes(), request))
         .await?;
     let success = connection.expect("success").await?;
     success

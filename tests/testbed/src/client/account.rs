@@ -5,6 +5,9 @@ use std::io::{BufWriter, Write as _};
 use std::path::Path;
 
 use anyhow::Context;
+use base64::{Engine, engine::general_purpose::STANDARD};
+use muster_kit::protocol::sasl::Keys;
+use openssl::hash::MessageDigest;
 
 /// The accounts of a run.
 #[derive(Clone, Debug, Default)]
@@ -104,6 +107,28 @@ impl Accounts {
         }
         out.flush().with_context(refused)
     }
+}
+
+/// The SCRAM keys of a password in the format of `muster user import` (RFC 5803). All accounts can
+/// share them, so a million accounts need only one derivation.
+///
+/// # Errors
+/// The system has no random bytes.
+pub fn scram_keys(password: &str, rounds: u32) -> anyhow::Result<String> {
+    let mut salt = [0; 16];
+    openssl::rand::rand_bytes(&mut salt)?;
+    let kinds = [
+        ("SCRAM-SHA-1", MessageDigest::sha1()),
+        ("SCRAM-SHA-256", MessageDigest::sha256()),
+    ];
+    let texts = kinds.map(|(name, digest)| {
+        let keys = Keys::derive(digest, password, &salt, rounds)?;
+        let [salt, stored, server] =
+            [&salt[..], &keys.stored, &keys.server].map(|key| STANDARD.encode(key));
+        Ok(format!("{name}${rounds}:{salt}${stored}:{server}"))
+    });
+    let texts = texts.into_iter().collect::<anyhow::Result<Vec<String>>>()?;
+    Ok(texts.join(" "))
 }
 
 fn name(number: usize) -> String {

@@ -6,10 +6,9 @@ use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use data_encoding::HEXLOWER;
-use openssl::sha::sha1;
+use muster_kit::protocol::xml;
 
-use super::{Frame, Framer, attribute, plain};
+use super::{Frame, Framer, attribute};
 
 /// The timeout of each call. It only detects a hang.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(45);
@@ -51,8 +50,7 @@ impl BlockingClient {
         let deadline = Instant::now() + ANSWER_TIME_MAX;
         while component.stream_id.is_none() && component.read(deadline)? {}
         let id = component.stream_id.take().context("no stream id")?;
-        let proof = HEXLOWER.encode(&sha1((id + secret).as_bytes()));
-        component.send(&format!("<handshake>{proof}</handshake>"))?;
+        component.send(&xml::handshake(&id, secret))?;
         component.expect(|element| element.starts_with("<handshake"))?;
         Ok(component)
     }
@@ -69,13 +67,8 @@ impl BlockingClient {
             .split_once('@')
             .context("an account needs a local part")?;
         let mut client = Self::new(TcpStream::connect(node)?, format!("{account}/probe"))?;
-        let header = format!(
-            "<stream:stream to='{domain}' version='1.0' xmlns='jabber:client' xmlns:stream='http://etherx.jabber.org/streams'>"
-        );
-        let credentials = plain(user, password);
-        client.send(&format!(
-            "{header}<auth xmlns='urn:ietf:params:xml:ns:xmpp-sasl' mechanism='PLAIN'>{credentials}</auth>"
-        ))?;
+        let header = xml::header(domain);
+        client.send(&format!("{header}{}", xml::auth_plain(user, password)))?;
         let answer = client.expect(|element| !element.starts_with("<stream:features"))?;
         ensure!(
             answer.starts_with("<success"),
@@ -89,9 +82,7 @@ impl BlockingClient {
     /// Logs in and binds a resource. The error has the server's answer.
     pub fn log_in(node: SocketAddr, account: &str, password: &str) -> anyhow::Result<Self> {
         let mut client = Self::authenticate(node, account, password)?;
-        let bind =
-            "<bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'><resource>probe</resource></bind>";
-        client.send(&format!("<iq type='set' id='bind'>{bind}</iq>"))?;
+        client.send(&xml::bind("bind", Some("probe")))?;
         let answer = client.expect(|element| element.starts_with("<iq"))?;
         ensure!(
             answer.contains("type='result'"),

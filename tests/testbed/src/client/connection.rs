@@ -1,6 +1,7 @@
 //! One client: its connection, its unwritten bytes, and the state of its login.
 
 use memchr::memmem::find;
+use muster_kit::protocol::xml;
 
 use super::login::{Login, NextStep, attribute};
 use super::transport::Transport;
@@ -66,7 +67,7 @@ impl Connection {
             self.sent_since_request += 1;
             if self.sent_since_request >= settings.ack_request_interval {
                 self.sent_since_request = 0;
-                self.out.extend_from_slice(b"<r xmlns='urn:xmpp:sm:3'/>");
+                self.out.extend_from_slice(xml::ACK_REQUEST.as_bytes());
             }
         }
     }
@@ -79,8 +80,8 @@ impl Connection {
                 true
             }
             Some(b'r') => {
-                let answer = format!("<a xmlns='urn:xmpp:sm:3' h='{}'/>", self.received);
-                self.out.extend_from_slice(answer.as_bytes());
+                self.out
+                    .extend_from_slice(xml::ack(self.received).as_bytes());
                 false
             }
             _ => false,

@@ -7,11 +7,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::bail;
 use mio::{Events, Interest, Poll, Registry, Token};
+use muster_kit::protocol::sasl::KeyCache;
 use openssl::ssl::SslConnector;
 
 use super::connection::{Connection, ConnectionState};
 use super::login::{Login, NextStep};
-use super::sasl::SaltedPasswords;
 use super::tls_resumption::ResumptionConfig;
 use super::transport::{self, ReadResult, Transport};
 use super::{
@@ -52,7 +52,7 @@ pub struct Clients {
     tickets: ResumptionConfig,
     /// The number of TLS handshakes, and of those that resumed a session.
     handshakes: (u64, u64),
-    salted: SaltedPasswords,
+    keys: KeyCache,
     start: Instant,
     failed: Vec<(ClientId, Loss)>,
 }
@@ -81,7 +81,7 @@ impl Engine {
             tls: transport::connector()?,
             tickets: ResumptionConfig::new()?,
             handshakes: (0, 0),
-            salted: SaltedPasswords::default(),
+            keys: KeyCache::default(),
             start: Instant::now(),
             failed: Vec::new(),
         };
@@ -377,9 +377,7 @@ impl Clients {
         let Some(login) = &mut connection.login else {
             return;
         };
-        if let Err(error) = login.open(&self.settings, &mut connection.out) {
-            self.fail(id, Loss::of_login(error));
-        }
+        login.open(&self.settings, &mut connection.out);
         self.mark_dirty(id);
     }
 
@@ -415,7 +413,7 @@ impl Clients {
     fn handle_frame(&mut self, id: ClientId, frame: Frame<'_>, load: &mut impl Load) {
         let connection = &mut self.connections[id];
         if let Some(login) = &mut connection.login {
-            match login.handle_frame(frame, &self.settings, &mut self.salted, &mut connection.out) {
+            match login.handle_frame(frame, &self.settings, &mut self.keys, &mut connection.out) {
                 Ok(NextStep::Done) => {
                     connection.login_result = login.login_result().clone();
                     if connection.login_result.resumed.is_none() {

@@ -3,8 +3,9 @@
 
 use anyhow::{Context, bail};
 use memchr::memmem::find;
+use muster_kit::protocol::sasl::{self, KeyCache, Scram};
+use muster_kit::protocol::xml;
 
-use super::sasl::{SaltedPasswords, Scram, plain};
 use super::{Account, Accounts, Frame, Loss, Security};
 
 /// The SASL mechanism.
@@ -21,7 +22,7 @@ pub enum Mechanism {
 }
 
 impl Mechanism {
-    pub(super) fn name(self) -> &'static str {
+    fn name(self) -> &'static str {
         match self {
             Self::Plain => "PLAIN",
             Self::ScramSha1 => "SCRAM-SHA-1",
@@ -138,18 +139,13 @@ impl Login {
     }
 
     /// Opens the stream.
-    pub(super) fn open(
-        &mut self,
-        settings: &ClientSettings,
-        out: &mut Vec<u8>,
-    ) -> anyhow::Result<()> {
+    pub(super) fn open(&mut self, settings: &ClientSettings, out: &mut Vec<u8>) {
         header(settings, &self.account, out);
         self.step = Step::Features;
         let is_clear = settings.security.is_starttls() && !self.secure;
         if settings.pipelines && !self.is_authenticated && !is_clear {
-            self.authenticate(settings, out)?;
+            self.authenticate(settings, out);
         }
-        Ok(())
     }
 
     /// The stream is encrypted now.
@@ -162,7 +158,7 @@ impl Login {
         &mut self,
         frame: Frame<'_>,
         settings: &ClientSettings,
-        salted: &mut SaltedPasswords,
+        keys: &mut KeyCache,
         out: &mut Vec<u8>,
     ) -> anyhow::Result<NextStep> {
         let stanza = match frame {
@@ -182,12 +178,14 @@ impl Login {
                 return Ok(NextStep::Done);
             }
             Step::Challenge(mut scram) if starts(stanza, "<challenge") => {
-                let answer = scram.answer(text(stanza), &settings.accounts.password, salted)?;
+                let answer = scram.try_answer(&sasl::decode(text(stanza))?, keys)?;
                 self.respond(&answer, settings, out);
                 self.step = Step::Success(Some(scram));
             }
             Step::Success(scram) if starts(stanza, "<success") => {
-                if scram.is_some_and(|scram| !scram.accepts(text(stanza))) {
+                if let Some(scram) = scram
+                    && !sasl::decode(text(stanza)).is_ok_and(|last| scram.accepts(&last))
+                {
                     bail!("the server does not know the password");
                 }
                 self.is_authenticated = true;
@@ -279,41 +277,27 @@ impl Login {
                     String::from_utf8_lossy(offered)
                 );
             }
-            self.authenticate(settings, out)?;
+            self.authenticate(settings, out);
         }
         Ok(NextStep::Wait)
     }
 
-    fn authenticate(&mut self, settings: &ClientSettings, out: &mut Vec<u8>) -> anyhow::Result<()> {
-        let name = &self.account.name;
-        let mechanism = settings.mechanism;
-        let (first, step) = match mechanism {
-            Mechanism::Plain => (
-                plain(name, &settings.accounts.password),
-                Step::Success(None),
-            ),
+    fn authenticate(&mut self, settings: &ClientSettings, out: &mut Vec<u8>) {
+        let (name, password) = (&self.account.name, &settings.accounts.password);
+        let mechanism = settings.mechanism.name();
+        let (first, step) = match settings.mechanism {
+            Mechanism::Plain => (sasl::plain(name, password), Step::Success(None)),
             Mechanism::ScramSha1 | Mechanism::ScramSha256 => {
-                let scram = Box::new(Scram::new(mechanism, name)?);
+                let scram = Box::new(Scram::new(mechanism, name, password, None));
                 (scram.first(), Step::Challenge(scram))
             }
         };
-        let ns = "urn:ietf:params:xml:ns:xmpp-sasl";
-        write_text(
-            out,
-            &format!(
-                "<auth xmlns='{ns}' mechanism='{}'>{first}</auth>",
-                mechanism.name()
-            ),
-        );
+        write_text(out, &xml::auth(mechanism, Some(&first)));
         self.step = step;
-        Ok(())
     }
 
     fn respond(&mut self, answer: &str, settings: &ClientSettings, out: &mut Vec<u8>) {
-        write_text(
-            out,
-            &format!("<response xmlns='urn:ietf:params:xml:ns:xmpp-sasl'>{answer}</response>"),
-        );
+        write_text(out, &xml::response(answer));
         if settings.pipelines {
             header(settings, &self.account, out);
             self.pipelined_step = Some(self.resume_or_bind(settings, out));
@@ -325,10 +309,7 @@ impl Login {
         let Some(ResumeState { previd, h }) = self.resume_state.take() else {
             return bind(settings, &self.account, out);
         };
-        write_text(
-            out,
-            &format!("<resume xmlns='urn:xmpp:sm:3' previd='{previd}' h='{h}'/>"),
-        );
+        write_text(out, &xml::resume(&previd, h));
         Step::Resumed
     }
 }
@@ -337,23 +318,12 @@ fn header(settings: &ClientSettings, account: &Account, out: &mut Vec<u8>) {
     let domain = settings
         .accounts
         .domain_of(account.number - settings.accounts.first);
-    write_text(
-        out,
-        &format!(
-            "<?xml version='1.0'?><stream:stream to='{domain}' version='1.0' xmlns='jabber:client' \
-             xmlns:stream='http://etherx.jabber.org/streams'>"
-        ),
-    );
+    write_text(out, xml::DECLARATION);
+    write_text(out, &xml::header(domain));
 }
 
 fn bind(settings: &ClientSettings, Account { resource, .. }: &Account, out: &mut Vec<u8>) -> Step {
-    write_text(
-        out,
-        &format!(
-            "<iq type='set' id='bind'><bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'>\
-             <resource>{resource}</resource></bind></iq>"
-        ),
-    );
+    write_text(out, &xml::bind("bind", Some(resource)));
     if settings.pipelines && settings.managed {
         enable(settings, out);
     }
@@ -361,12 +331,12 @@ fn bind(settings: &ClientSettings, Account { resource, .. }: &Account, out: &mut
 }
 
 fn enable(settings: &ClientSettings, out: &mut Vec<u8>) {
-    let resume = if settings.resumes {
-        " resume='true'"
+    let request = if settings.resumes {
+        xml::ENABLE_RESUMPTION
     } else {
-        ""
+        xml::ENABLE
     };
-    write_text(out, &format!("<enable xmlns='urn:xmpp:sm:3'{resume}/>"));
+    write_text(out, request);
 }
 
 /// The value of an attribute of an element's first tag.
@@ -429,7 +399,7 @@ pub(super) mod tests {
     #[test]
     fn a_log_in_goes_through_tls_sasl_bind_and_stream_management() {
         let settings = settings();
-        let mut salted = SaltedPasswords::default();
+        let mut keys = KeyCache::default();
         let mut login = Login::new(settings.accounts.account(7), false, None);
         let mut take = |login: &mut Login, stanza: &str, says: &str| {
             let mut out = Vec::new();
@@ -437,7 +407,7 @@ pub(super) mod tests {
                 .handle_frame(
                     Frame::Stanza(stanza.as_bytes()),
                     &settings,
-                    &mut salted,
+                    &mut keys,
                     &mut out,
                 )
                 .unwrap();
@@ -476,7 +446,7 @@ pub(super) mod tests {
     #[test]
     fn a_session_is_resumed_or_else_another_one_is_bound() {
         let settings = settings();
-        let mut salted = SaltedPasswords::default();
+        let mut keys = KeyCache::default();
         let mut begin = || {
             let ticket = ResumeState {
                 previd: "abc".into(),
@@ -487,7 +457,7 @@ pub(super) mod tests {
             let mut out = Vec::new();
             let offer = b"<stream:features><sm xmlns='urn:xmpp:sm:3'/></stream:features>";
             login
-                .handle_frame(Frame::Stanza(offer), &settings, &mut salted, &mut out)
+                .handle_frame(Frame::Stanza(offer), &settings, &mut keys, &mut out)
                 .unwrap();
             assert!(out.ends_with(b"previd='abc' h='3'/>"));
             login
@@ -499,7 +469,7 @@ pub(super) mod tests {
                 .handle_frame(
                     Frame::Stanza(stanza.as_bytes()),
                     &settings,
-                    &mut salted,
+                    &mut keys,
                     &mut Vec::new(),
                 )
                 .unwrap()
@@ -537,13 +507,13 @@ pub(super) mod tests {
     #[test]
     fn eager_clients_pipeline_their_requests() {
         let mut settings = settings();
-        let mut salted = SaltedPasswords::default();
+        let mut keys = KeyCache::default();
         settings.security = Security::Plain;
         settings.mechanism = Mechanism::ScramSha1;
         settings.pipelines = true;
         let mut login = Login::new(settings.accounts.account(7), false, None);
         let mut out = Vec::new();
-        login.open(&settings, &mut out).unwrap();
+        login.open(&settings, &mut out);
         let said = String::from_utf8(out).unwrap();
         let first = said
             .split_once("mechanism='SCRAM-SHA-1'>")
@@ -560,7 +530,7 @@ pub(super) mod tests {
                 .handle_frame(
                     Frame::Stanza(stanza.as_bytes()),
                     &settings,
-                    &mut salted,
+                    &mut keys,
                     &mut out,
                 )
                 .unwrap();
@@ -581,7 +551,7 @@ pub(super) mod tests {
         let Step::Success(Some(scram)) = &login.step else {
             panic!("it waits for the server's proof")
         };
-        let proof = scram.proof();
+        let proof = STANDARD.encode(scram.server_proof().unwrap());
         assert_eq!(take(&mut login, &format!("<success>{proof}</success>")), "");
         assert_eq!(
             take(
@@ -602,12 +572,7 @@ pub(super) mod tests {
         let mut login = Login::new(settings.accounts.account(7), false, None);
         let offer =
             Frame::Stanza(b"<stream:features><mechanism>PLAIN</mechanism></stream:features>");
-        let taken = login.handle_frame(
-            offer,
-            &settings,
-            &mut SaltedPasswords::default(),
-            &mut Vec::new(),
-        );
+        let taken = login.handle_frame(offer, &settings, &mut KeyCache::default(), &mut Vec::new());
         assert!(
             taken
                 .unwrap_err()

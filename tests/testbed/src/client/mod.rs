@@ -7,21 +7,18 @@ mod connection;
 mod engine;
 mod login;
 mod loss;
-mod sasl;
 mod targets;
 mod tls_resumption;
 mod transport;
 mod websocket;
 
-pub use account::{Account, Accounts, RemoteAccounts};
+pub use account::{Account, Accounts, RemoteAccounts, scram_keys};
 pub use blocking::BlockingClient;
 pub use engine::{Clients, Engine, Load};
 pub use login::attribute;
 pub use login::{ClientSettings, LoginResult, Mechanism, Purpose, ResumeState};
 pub use loss::{Loss, LossCause};
 use muster_xml::framer::{Frame, Framer};
-pub use sasl::scram_keys;
-pub use sasl::{hmac_sha256, plain};
 pub use targets::{PairPlacement, SourceAddresses, Targets};
 pub use transport::Security;
 

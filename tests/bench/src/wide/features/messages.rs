@@ -5,9 +5,10 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
+use muster_kit::protocol::xml;
 use muster_testbed::client::{
     Accounts, BlockingClient, ClientId, ClientSettings, Clients, Engine, Load, Loss, Mechanism,
-    Purpose, Security, Targets, attribute, plain,
+    Purpose, Security, Targets, attribute,
 };
 
 use crate::compare::server::RELAY;
@@ -288,10 +289,7 @@ impl Bosh {
             bosh.post("", "", "PLAIN")?;
         }
 
-        let auth = format!(
-            "<auth xmlns='urn:ietf:params:xml:ns:xmpp-sasl' mechanism='PLAIN'>{}</auth>",
-            plain(name, PASSWORD)
-        );
+        let auth = xml::auth_plain(name, PASSWORD);
         let bind = "<iq xmlns='jabber:client' type='set' id='bind'>\
             <bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'><resource>probe</resource></bind></iq>";
         bosh.post("", &auth, "<success")?;
