@@ -112,7 +112,12 @@ fn member_copies(bench: &mut Bench<'_>, size: usize) -> anyhow::Result<()> {
     bench.time("20 more messages", || {
         (1..=20).try_for_each(|number| say(&mut clients, &room, number))
     });
-    Ok(())
+
+    // No account stores its copy, so only an online member can show that the room sends copies.
+    let mut member = bench.log_in(&members[size - 1])?;
+    member.go_online()?;
+    say(&mut clients, &room, 21)?;
+    member.expect("<room-message").map(drop)
 }
 
 /// Creates offline accounts and a private room. Returns the room, the accounts and its owner.
