@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use jid::BareJid;
+use muster_api::addresses::GivenAddress;
 use muster_config::AccountSources;
 use muster_identity::{NO_ID, SUBJECT_BYTES_MAX};
 use muster_proto::accounts::{AccountEnvironment, AccountError, Operation, mirror};
@@ -62,7 +63,8 @@ pub struct LinkRequest {
 #[serde(deny_unknown_fields)]
 pub struct LinkEntry {
     /// The address.
-    pub jid: String,
+    #[schema(value_type = String)]
+    pub jid: GivenAddress,
     /// The claim `sub` that the user's tokens must have.
     pub subject: Option<String>,
 }
@@ -135,7 +137,7 @@ impl Linker<'_> {
     /// The address is invalid, or the account cannot be created. Or the source does not answer, has
     /// no enabled user of this name, or may not have this account.
     pub async fn create(&self, entry: &LinkEntry) -> Result<BareJid, UserError> {
-        let jid = self.users.account(&entry.jid)?;
+        let jid = self.account(entry)?;
         let new = self
             .credentials(&jid, entry, &Credentials::default())
             .await?;
@@ -158,7 +160,7 @@ impl Linker<'_> {
         audit: impl FnOnce(&Credentials, &Credentials, bool),
     ) -> Result<(LinkResult, Option<&'static str>), UserError> {
         let host = &self.users.host;
-        let jid = self.users.account(&entry.jid)?;
+        let jid = self.account(entry)?;
         let old = mirror::read(host, &jid)
             .await?
             .ok_or_else(|| UserError::Unknown(jid.clone()))?;
@@ -209,6 +211,12 @@ impl Linker<'_> {
             None => Some("the account needs a new password"),
         };
         Ok((LinkResult::Linked, note))
+    }
+
+    fn account(&self, entry: &LinkEntry) -> Result<BareJid, UserError> {
+        let address = entry.jid.parsed_bare();
+        let address = address.map_err(|error| UserError::malformed(entry.jid.as_str(), error))?;
+        self.users.account(&address)
     }
 
     fn administers_cluster(&self) -> bool {

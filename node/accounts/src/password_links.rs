@@ -118,7 +118,7 @@ impl LinkAccount {
     ///
     /// # Errors
     /// The account does not exist, or its provider failed.
-    pub async fn read(users: &Users, jid: &str) -> Result<Self, UserError> {
+    pub async fn read(users: &Users, jid: &BareJid) -> Result<Self, UserError> {
         let address = users.account(jid)?;
         let credentials = users.host.providers.uncached(&address).await?;
 
@@ -139,7 +139,7 @@ impl LinkAccount {
 /// The account does not exist, is disabled, or is managed in another system.
 pub async fn create(
     users: &Users,
-    jid: &str,
+    jid: &BareJid,
     issuer: Principal<'_>,
     api_token: Option<IssuingToken>,
 ) -> Result<PasswordLink, UserError> {
@@ -318,7 +318,7 @@ pub async fn redeem(
     }
     let outcome = match is_valid(host, token, host.now()).await {
         Ok(true) => users
-            .set_password(token.account.as_str(), password)
+            .set_password(&token.account, password)
             .await
             .map(|_| true),
         invalid => invalid.map_err(UserError::from),
@@ -378,8 +378,9 @@ mod tests {
         };
         let nodes = [node(), node(), node()];
         let host = &nodes[0].host;
-        nodes[0].add(JULIET, "old").await.unwrap();
-        let link = create(&nodes[0], JULIET, OPERATOR, None).await.unwrap();
+        let juliet = BareJid::new(JULIET).unwrap();
+        nodes[0].add(&juliet, "old").await.unwrap();
+        let link = create(&nodes[0], &juliet, OPERATOR, None).await.unwrap();
         let token = SessionToken::parse(link.url.strip_prefix("/password/").unwrap()).unwrap();
         assert!(is_valid(host, &token, host.now()).await.unwrap());
         assert!(

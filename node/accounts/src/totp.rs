@@ -184,7 +184,7 @@ pub async fn invite(
 ///
 /// # Errors
 /// The address is not that of an existing account, or the store has failed.
-pub async fn reset(users: &Users, jid: &str) -> Result<EnrolmentLink, UserError> {
+pub async fn reset(users: &Users, jid: &BareJid) -> Result<EnrolmentLink, UserError> {
     let account = users.existing(jid).await?;
     let removals = vec![TOTP.clear(&account), DASHBOARD_SESSIONS.clear(&account)];
     Store::write(&users.host, removals).await?;

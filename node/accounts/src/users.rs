@@ -1,5 +1,5 @@
-//! Operations of administrators on accounts. Each parses an address, checks its domain against the
-//! configuration, and acts on the store.
+//! Operations of administrators on accounts. Each checks that the address can be an account of this
+//! server, and acts on the store.
 
 use std::collections::BTreeSet;
 use std::pin::pin;
@@ -123,6 +123,11 @@ pub enum UserError {
 }
 
 impl UserError {
+    /// The error for a text that is no address.
+    pub(crate) fn malformed(text: &str, error: jid::Error) -> Self {
+        Self::Jid(text.to_owned(), format!(" ({error})"))
+    }
+
     /// The error for a name that an account or another site has.
     pub(crate) fn taken(options: &Options, jid: BareJid) -> Self {
         match options.foreign_home(&jid).zip(options.sites.table()) {
@@ -203,7 +208,7 @@ impl Users {
     ///
     /// # Errors
     /// The account exists, or its address or password is invalid.
-    pub async fn add(&self, jid: &str, password: &str) -> Result<BareJid, UserError> {
+    pub async fn add(&self, jid: &BareJid, password: &str) -> Result<BareJid, UserError> {
         let jid = self.account(jid)?;
         if self.exists(&jid).await? {
             return Err(UserError::taken(self.host.options(), jid));
@@ -216,7 +221,7 @@ impl Users {
     ///
     /// # Errors
     /// The account does not exist, or the password is invalid.
-    pub async fn set_password(&self, jid: &str, password: &str) -> Result<BareJid, UserError> {
+    pub async fn set_password(&self, jid: &BareJid, password: &str) -> Result<BareJid, UserError> {
         let jid = self.existing(jid).await?;
         let credentials = self.derive(&jid, password).await?;
         self.run(jid, Operation::reset_password(credentials)).await
@@ -229,7 +234,7 @@ impl Users {
     /// The account does not exist, or the change is not confirmed.
     pub async fn disable(
         &self,
-        jid: &str,
+        jid: &BareJid,
         reason: Option<SuspensionReason>,
     ) -> Result<BareJid, UserError> {
         self.run(self.account(jid)?, Operation::Disable(reason))
@@ -240,7 +245,7 @@ impl Users {
     ///
     /// # Errors
     /// The account does not exist, its source has disabled it, or the change is not confirmed.
-    pub async fn enable(&self, jid: &str) -> Result<BareJid, UserError> {
+    pub async fn enable(&self, jid: &BareJid) -> Result<BareJid, UserError> {
         self.run(self.account(jid)?, Operation::Enable).await
     }
 
@@ -249,7 +254,7 @@ impl Users {
     ///
     /// # Errors
     /// The account does not exist, or the change is not confirmed.
-    pub async fn revoke_access(&self, jid: &str) -> Result<BareJid, UserError> {
+    pub async fn revoke_access(&self, jid: &BareJid) -> Result<BareJid, UserError> {
         self.run(self.account(jid)?, Operation::RevokeAccess).await
     }
 
@@ -257,7 +262,7 @@ impl Users {
     ///
     /// # Errors
     /// The account does not exist, or the change is not confirmed.
-    pub async fn remove(&self, jid: &str) -> Result<BareJid, UserError> {
+    pub async fn remove(&self, jid: &BareJid) -> Result<BareJid, UserError> {
         self.run(self.account(jid)?, Operation::Remove).await
     }
 
@@ -302,8 +307,8 @@ impl Users {
         let (list, announce) = (&list, &announce);
         let groups = list.starts.chunks(ANNOUNCED_TOGETHER);
         let groups = stream::iter(groups.take_while(|_| continues())).then(|starts| async move {
-            let jids = starts.iter().map(|start| self.account(list.at(*start).0));
-            let jids = jids.collect::<Result<Vec<_>, _>>()?;
+            let account = |start: &usize| self.account(&parse_address(list.at(*start).0)?);
+            let jids = starts.iter().map(account).collect::<Result<Vec<_>, _>>()?;
             announce(&jids).await?;
             let secrets = starts.iter().map(move |start| list.at(*start).1.to_owned());
             let accounts = jids.into_iter().zip(secrets).map(Ok::<_, UserError>);
@@ -405,7 +410,7 @@ impl Users {
     ///
     /// # Errors
     /// The account does not exist, or belongs to another domain.
-    pub async fn existing(&self, jid: &str) -> Result<BareJid, UserError> {
+    pub async fn existing(&self, jid: &BareJid) -> Result<BareJid, UserError> {
         let jid = self.account(jid)?;
         if self.exists(&jid).await? {
             Ok(jid)
@@ -488,15 +493,24 @@ impl Users {
             .map_err(|error| StoreError::Failed(error.to_string()))
     }
 
-    pub(super) fn account(&self, text: &str) -> Result<BareJid, UserError> {
-        let jid = BareJid::strict(text)
-            .map_err(|error| UserError::Jid(text.to_owned(), format!(" ({error})")))?;
+    /// The address, if an account of this server can have it.
+    pub(super) fn account(&self, jid: &BareJid) -> Result<BareJid, UserError> {
+        jid.check_strict()
+            .map_err(|error| UserError::malformed(jid.as_str(), error))?;
         if jid.node().is_none() {
-            return Err(UserError::Jid(text.to_owned(), String::new()));
+            return Err(UserError::Jid(jid.to_string(), String::new()));
         }
         require_domain(self.host.options(), jid.domain().as_str())?;
-        Ok(jid)
+        Ok(jid.clone())
     }
+}
+
+/// Reads the address of an account that comes as text from a command or from the store.
+///
+/// # Errors
+/// The text is no address, or has a resource.
+pub fn parse_address(text: &str) -> Result<BareJid, UserError> {
+    BareJid::new(text).map_err(|error| UserError::malformed(text, error))
 }
 
 /// Checks the domain of an account.
@@ -639,6 +653,10 @@ mod tests {
         Ok(list)
     }
 
+    fn jid(text: &str) -> BareJid {
+        parse_address(text).unwrap()
+    }
+
     fn lines(count: usize, password: &str) -> String {
         let line = |number| format!("u{number}@capulet.lit {password}\r\n");
         (0..count).map(line).collect()
@@ -685,9 +703,12 @@ mod tests {
     #[tokio::test]
     async fn accounts_come_and_go() {
         let users = users();
-        users.add("Juliet@capulet.lit", "r0m30").await.unwrap();
+        users
+            .add(&jid("Juliet@capulet.lit"), "r0m30")
+            .await
+            .unwrap();
         assert!(matches!(
-            users.add("juliet@capulet.lit", "x").await,
+            users.add(&jid("juliet@capulet.lit"), "x").await,
             Err(UserError::Exists(_))
         ));
         users
@@ -706,13 +727,14 @@ mod tests {
                 "tybalt@capulet.lit"
             ]
         );
-        users.remove("nurse@capulet.lit").await.unwrap();
+        users.remove(&jid("nurse@capulet.lit")).await.unwrap();
         assert!(matches!(
-            users.set_password("nurse@capulet.lit", "x").await,
+            users.set_password(&jid("nurse@capulet.lit"), "x").await,
             Err(UserError::Unknown(_))
         ));
+        let nurse = jid("nurse@capulet.lit");
         let both = futures_util::future::join_all(
-            ["one", "two"].map(|password| users.add("nurse@capulet.lit", password)),
+            ["one", "two"].map(|password| users.add(&nurse, password)),
         )
         .await;
         assert!(matches!(
@@ -740,11 +762,11 @@ mod tests {
             Err(UserError::Keys(1))
         ));
         assert!(matches!(
-            users.add("romeo@montague.lit", "x").await,
+            users.add(&jid("romeo@montague.lit"), "x").await,
             Err(UserError::Domain(_))
         ));
         assert!(matches!(
-            users.add("capulet.lit", "x").await,
+            users.add(&jid("capulet.lit"), "x").await,
             Err(UserError::Jid(..))
         ));
     }

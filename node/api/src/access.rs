@@ -22,6 +22,7 @@ use muster_proto::token_bucket::{Rate, TokenBucket};
 use parking_lot::Mutex;
 use serde::Deserialize;
 
+use super::addresses::{GivenAddress, PathAddress};
 use super::caller::{Caller, Credential};
 use super::error::ApiError;
 use super::input::Reader;
@@ -77,8 +78,8 @@ impl Access {
 
 /// The address in the path of a request.
 #[derive(Deserialize)]
-struct PathAddress {
-    jid: String,
+struct AddressPath {
+    jid: GivenAddress,
 }
 
 /// Calls a handler if the caller has the permission, and logs all changes and all reads of content.
@@ -198,12 +199,12 @@ async fn authorize(
     match permission.level {
         ScopeLevel::Cluster => caller.require(Target::Cluster),
         ScopeLevel::Path => {
-            let path = Path::<PathAddress>::extract(request.request()).await;
-            caller.authorize(
-                &path
-                    .map_err(|error| ApiError::bad_request(error.to_string()))?
-                    .jid,
-            )
+            let path = Path::<AddressPath>::extract(request.request()).await;
+            let path = path.map_err(|error| ApiError::bad_request(error.to_string()))?;
+            let address = path.jid.bare()?;
+            caller.authorize(&address)?;
+            request.extensions_mut().insert(PathAddress(address));
+            Ok(())
         }
         ScopeLevel::Handler => Ok(()),
     }

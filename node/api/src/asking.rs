@@ -17,7 +17,8 @@ use crate::state::Shared;
 #[derive(Serialize, Deserialize, ToSchema)]
 #[allow(missing_docs)] // comments would enter the OpenAPI document
 pub struct Address {
-    pub jid: String,
+    #[schema(value_type = String)]
+    pub jid: BareJid,
 }
 
 /// Asks an account or a room for its details.

@@ -16,6 +16,7 @@ use muster_proto::revisions::Revision;
 use muster_proto::site::SiteId;
 
 use super::Permission;
+use super::addresses::GivenAddress;
 use super::error::ApiError;
 use crate::sessions::SessionToken;
 use crate::site_calls::KnownCaller;
@@ -369,25 +370,22 @@ impl Caller {
 
     /// Checks that the caller may act on an account, a room or a domain, and names the
     /// address in the audit log.
-    pub fn authorize(&self, address: &str) -> Result<(), ApiError> {
-        let address = BareJid::new(address).map_err(|error| {
-            ApiError::bad_request(format!(
-                "{address:?} is not the address of an account or a room ({error})"
-            ))
-        })?;
-        let authorization = self.require(Target::Address(&address));
-        self.record(address);
-        authorization
+    pub fn authorize(&self, address: &BareJid) -> Result<(), ApiError> {
+        self.record(address.clone());
+        self.require(Target::Address(address))
+    }
+
+    /// As [`Caller::authorize`], for the name of a domain, or an address that is stored as text.
+    pub fn authorize_name(&self, name: &str) -> Result<(), ApiError> {
+        self.authorize(&GivenAddress::from(name).bare()?)
     }
 
     /// As [`Caller::authorize`], for an address that the request creates. A name of another
     /// site is a conflict.
-    pub fn authorize_new(&self, address: &str) -> Result<(), ApiError> {
+    pub fn authorize_new(&self, address: &BareJid) -> Result<(), ApiError> {
         self.authorize(address).map_err(|refusal| {
-            let listed = BareJid::new(address)
-                .ok()
-                .filter(|it| self.may_list(it.as_str()));
-            let Some(home) = listed.and_then(|it| self.options.foreign_home(&it)) else {
+            let home = self.options.foreign_home(address);
+            let Some(home) = home.filter(|_| self.may_list(address.as_str())) else {
                 return refusal;
             };
             let why = format!(

@@ -1,12 +1,12 @@
 //! The checks that the handlers of several subjects make.
 
 use actix_web::http::StatusCode;
-use jid::BareJid;
 use muster_actors::System;
 use muster_proto::accounts::SuspensionReason;
 use muster_proto::authorization::{Scope, Target};
 use muster_proto::options::Options;
 
+use super::addresses::GivenAddress;
 use super::caller::Caller;
 use super::error::ApiError;
 use crate::state::Shared;
@@ -36,18 +36,13 @@ pub fn require_active(options: &Options, domain: &str, status: StatusCode) -> Re
 
 /// The name of a hosted domain in which the caller may perform the requested operation.
 pub fn hosted(caller: &Caller, system: &System, name: &str) -> Result<String, ApiError> {
-    caller.authorize(name)?;
+    let given = GivenAddress::from(name);
+    caller.authorize(&given.bare()?)?;
     let domain = system
         .options()
-        .domain(parse(name)?.as_str())
+        .domain(given.strict()?.as_str())
         .map(|domain| domain.name.clone());
     domain.ok_or_else(|| ApiError::not_found(format!("{name} is not a domain of this server")))
-}
-
-/// The address in a text, or status 400.
-pub fn parse(address: &str) -> Result<BareJid, ApiError> {
-    BareJid::strict(address)
-        .map_err(|error| ApiError::bad_request(format!("{address:?} is not an address: {error}")))
 }
 
 /// Checks the reason of a request. Only a request that disables an account or suspends a

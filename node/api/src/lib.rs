@@ -3,13 +3,14 @@
 //!
 //! Each subject lists its routes with [`operations!`]. For each request, `access` checks the caller,
 //! `input` gives the values their normal form, and `placement` chooses the site. The handler then
-//! gets a [`caller::Caller`]. It reaches other nodes through [`rpc`], and other sites through
-//! [`site_calls`].
+//! gets a [`caller::Caller`] and the parsed [`addresses`]. It reaches other nodes through [`rpc`],
+//! and other sites through [`site_calls`].
 //!
 //! The OpenAPI document is generated from the routes. It shows the doc comments of the request and
 //! response types.
 
 mod access;
+pub mod addresses;
 pub mod asking;
 pub mod caller;
 pub mod cookies;

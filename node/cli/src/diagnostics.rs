@@ -123,7 +123,7 @@ pub(super) fn trace(command: &TraceCommand) -> Result<(), Failure> {
     let mut terminate = listen(SignalKind::terminate())?;
     let mut hangup = listen(SignalKind::hangup())?;
     let request = NewTrace {
-        jid: command.address.clone(),
+        jid: command.address.as_str().into(),
         seconds: command.seconds,
     };
     let trace: Trace = node.post("/traces", &request)?.read()?;

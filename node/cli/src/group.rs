@@ -4,6 +4,7 @@ use clap::{Args, Subcommand, ValueEnum};
 use muster_accounts::routes::groups::{
     ChangedMembers, GroupDetails, GroupMember, MemberChange, MemberPage,
 };
+use muster_api::addresses::GivenAddress;
 use muster_proto::uri;
 use serde_json::json;
 
@@ -107,6 +108,7 @@ fn print(group: GroupDetails, members: Vec<GroupMember>) {
         .role
         .to_possible_value()
         .map(|role| role.get_name().to_owned());
+    let rooms = Vec::from_iter(group.rooms.iter().map(|room| room.as_str()));
     let lines = [
         ("name", group.name),
         ("description", group.description),
@@ -121,7 +123,7 @@ fn print(group: GroupDetails, members: Vec<GroupMember>) {
         ),
         ("contacts", contacts.to_owned()),
         ("sees", group.sees.join(", ")),
-        ("rooms", group.rooms.join(", ")),
+        ("rooms", rooms.join(", ")),
         ("role", role.unwrap_or_default()),
         ("members", group.members.to_string()),
     ];
@@ -154,13 +156,13 @@ impl Members {
     fn change(
         &self,
         counter: &str,
-        change: impl Fn(Vec<String>) -> MemberChange,
+        change: impl Fn(Vec<GivenAddress>) -> MemberChange,
     ) -> Result<(), Failure> {
         let (node, domain) = self.group.open()?;
         let mut all = Vec::new();
         for text in &self.accounts {
             let names = muster_config::addresses::split_short_names(text).map_err(to_failure)?;
-            all.extend(names.into_iter().map(str::to_owned));
+            all.extend(names.into_iter().map(GivenAddress::from));
         }
         let path = format!("{}/members", self.group.path(&domain));
         let mut count = 0;

@@ -78,7 +78,7 @@ impl Link {
                 .jid
                 .iter()
                 .map(|jid| LinkEntry {
-                    jid: jid.clone(),
+                    jid: jid.as_str().into(),
                     subject: self.subject.clone(),
                 })
                 .collect(),
@@ -155,7 +155,7 @@ impl Link {
         Ok(accounts
             .into_iter()
             .map(|account| LinkEntry {
-                jid: account.jid,
+                jid: account.jid.into(),
                 subject: None,
             })
             .collect())
@@ -201,7 +201,7 @@ fn read_entries(path: &Path) -> Result<Vec<LinkEntry>, Failure> {
         .map_err(|error| to_failure(format!("{}: {error}", path.display())))?;
 
     let link = |entry: Entry| LinkEntry {
-        jid: entry.address,
+        jid: entry.address.into(),
         subject: Some(entry.value).filter(|subject| !subject.is_empty()),
     };
     Ok(entries.into_iter().map(link).collect())

@@ -11,7 +11,7 @@ use muster_accounts::invitations::{self, NewInvitation};
 use muster_accounts::link::SourceName;
 use muster_accounts::password_links::{self, OPERATOR, PasswordLink};
 use muster_accounts::routes::accounts::{ImportResult, NewAccount};
-use muster_accounts::users::{self, ImportList, UserError, Users};
+use muster_accounts::users::{self, ImportList, UserError, Users, parse_address};
 use muster_actors::AccountService;
 use muster_actors::storage::restore_marker::RestoreMarker;
 use muster_actors::storage::{self, Storage};
@@ -78,7 +78,7 @@ pub(super) fn run(command: Command) -> Result<(), Failure> {
                 .then(|| password.read())
                 .transpose()?;
             let account = NewAccount {
-                jid,
+                jid: jid.into(),
                 password,
                 source,
                 subject,
@@ -121,18 +121,22 @@ fn normal_address(config: &Config, text: &str, domain: Option<&str>) -> Result<S
 
 /// The account that the arguments of a derived command name.
 fn jid_of(input: &Value) -> Result<String, Failure> {
-    Ok(Address::deserialize(input).map_err(to_failure)?.jid)
+    #[derive(Deserialize)]
+    struct Arguments {
+        jid: String,
+    }
+
+    Ok(Arguments::deserialize(input).map_err(to_failure)?.jid)
 }
 
 fn add(config: &Config, account: &NewAccount) -> Result<(), Failure> {
     let jid = match (Remote::find(config)?, &account.password) {
         (Some(node), _) => node.post("/accounts", account)?.read::<Address>()?.jid,
         (None, Some(password)) if account.site.is_none() => {
-            let jid = normal_address(config, &account.jid, None)?;
+            let jid = normal_address(config, account.jid.as_str(), None)?;
             change_users(config, "user add", &[jid.as_str()], async |users| {
-                users.add(&jid, password).await
-            })?;
-            jid
+                users.add(&parse_address(&jid)?, password).await
+            })?
         }
         (None, None) => return Err(to_failure("--source needs a running node")),
         (None, _) => return Err(to_failure("--site needs a running node")),
@@ -144,7 +148,7 @@ fn add(config: &Config, account: &NewAccount) -> Result<(), Failure> {
 pub(super) fn remove(config: &Config, input: &Value) -> Result<Value, Failure> {
     let jid = jid_of(input)?;
     let account = change_users(config, "user remove", &[jid.as_str()], async |users| {
-        users.remove(&jid).await
+        users.remove(&parse_address(&jid)?).await
     })?;
     muster_accounts::logins::erase_saved(config, &account).map_err(|error| {
         to_failure(format!(
@@ -163,7 +167,7 @@ pub(super) fn set_password(config: &Config, input: &Value) -> Result<Value, Fail
 
     let Arguments { jid, password } = Arguments::deserialize(input).map_err(to_failure)?;
     change_users(config, "user password", &[jid.as_str()], async |users| {
-        users.set_password(&jid, &password).await
+        users.set_password(&parse_address(&jid)?, &password).await
     })
     .map(|_| json!({}))
 }
@@ -171,7 +175,7 @@ pub(super) fn set_password(config: &Config, input: &Value) -> Result<Value, Fail
 pub(super) fn reset_link(config: &Config, input: &Value) -> Result<Value, Failure> {
     let jid = jid_of(input)?;
     change_users(config, "user reset-link", &[jid.as_str()], async |users| {
-        password_links::create(&users, &jid, OPERATOR, None).await
+        password_links::create(&users, &parse_address(&jid)?, OPERATOR, None).await
     })
     .map(|it| json!(it))
 }
@@ -186,7 +190,7 @@ pub(super) fn print_link(PasswordLink { url, expires }: PasswordLink) {
 pub(super) fn reset_totp(config: &Config, input: &Value) -> Result<Value, Failure> {
     let jid = jid_of(input)?;
     change_users(config, "user reset-totp", &[jid.as_str()], async |users| {
-        muster_accounts::totp::reset(&users, &jid).await
+        muster_accounts::totp::reset(&users, &parse_address(&jid)?).await
     })
     .map(|link| json!(link))
 }

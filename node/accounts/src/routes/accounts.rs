@@ -9,6 +9,7 @@ use futures_util::TryStreamExt;
 use futures_util::future::try_join_all;
 use jid::BareJid;
 use muster_actors::{System, run_blocking};
+use muster_api::addresses::{GivenAddress, PathAddress};
 use muster_api::asking::{Address, inspect};
 use muster_api::caller::Caller;
 use muster_api::error::{ApiError, malformed};
@@ -50,7 +51,8 @@ const TENANT_IMPORT_LINES_MAX: usize = 10_000;
 #[derive(Serialize, Deserialize, ToSchema)]
 pub struct NewAccount {
     /// The address.
-    pub jid: String,
+    #[schema(value_type = String)]
+    pub jid: GivenAddress,
     /// The password of a local account, in clear text.
     pub password: Option<String>,
     /// The system that checks the user's logins. Default: `local`.
@@ -320,7 +322,8 @@ pub(super) async fn create(
     shared: Data<Shared>,
     account: Json<NewAccount>,
 ) -> Created<Address> {
-    caller.authorize_new(&account.jid)?;
+    let address = account.jid.bare()?;
+    caller.authorize_new(&address)?;
     account
         .site
         .as_deref()
@@ -335,7 +338,7 @@ pub(super) async fn create(
     } = account.0;
     let (_, users) = users(&shared)?;
     let jid = match (source == SourceName::Local, password) {
-        (true, Some(password)) if subject.is_none() => users.add(&jid, &password).await?,
+        (true, Some(password)) if subject.is_none() => users.add(&address, &password).await?,
         (false, None) => {
             caller.record_change(json!({ "source": source, "subject": subject }).to_string());
             let request = &LinkRequest {
@@ -357,9 +360,7 @@ pub(super) async fn create(
             ));
         }
     };
-    Ok(WithStatus(Address {
-        jid: jid.to_string(),
-    }))
+    Ok(WithStatus(Address { jid }))
 }
 
 /// Reads a file of accounts. It discards the excess of a tenant's file, so that a client that still
@@ -459,7 +460,7 @@ pub(super) async fn import(
         while rest.len() > 0 {
             let mut text = String::new();
             for (jid, secret) in rest.by_ref().take(LINES_PER_CALL) {
-                caller.authorize(jid)?;
+                caller.authorize_name(jid)?;
                 text.extend([jid, " ", secret, "\n"]);
             }
             let mut call = forwarding::call(&request, text, Some(caller.known()));
@@ -475,7 +476,7 @@ pub(super) async fn import(
 
 pub(super) async fn show(
     shared: Data<Shared>,
-    jid: Path<String>,
+    PathAddress(jid): PathAddress,
     details: Query<AccountQuery>,
 ) -> ApiResult<Account> {
     let (system, users) = users(&shared)?;
@@ -541,7 +542,7 @@ fn clients(system: &System, details: Vec<ClientDetails>) -> Vec<Client> {
 pub(super) async fn change(
     caller: ReqData<Caller>,
     shared: Data<Shared>,
-    jid: Path<String>,
+    PathAddress(jid): PathAddress,
     change: Json<AccountChange>,
 ) -> ApiResult {
     let (_, users) = users(&shared)?;
@@ -567,9 +568,9 @@ pub(super) async fn change(
 }
 
 /// Refuses to disable or remove the last administrator, who can only be the caller.
-async fn check_loss(caller: &Caller, shared: &Shared, jid: &str) -> Result<(), ApiError> {
+async fn check_loss(caller: &Caller, shared: &Shared, jid: &BareJid) -> Result<(), ApiError> {
     let own = caller.session().map(|session| &session.account);
-    match own.filter(|own| BareJid::new(jid).is_ok_and(|it| it == **own)) {
+    match own.filter(|own| *own == jid) {
         Some(own) => {
             muster_tenants::routes::lockout::check(
                 caller,
@@ -585,7 +586,7 @@ async fn check_loss(caller: &Caller, shared: &Shared, jid: &str) -> Result<(), A
 pub(super) async fn revoke_access(
     caller: ReqData<Caller>,
     shared: Data<Shared>,
-    jid: Path<String>,
+    PathAddress(jid): PathAddress,
 ) -> ApiResult {
     let account = users(&shared)?.1.revoke_access(&jid).await?;
     muster_tenants::routes::settings::revoke_tokens_of(&account, &caller, &shared).await?;
@@ -595,7 +596,7 @@ pub(super) async fn revoke_access(
 pub(super) async fn password_link(
     caller: ReqData<Caller>,
     shared: Data<Shared>,
-    jid: Path<String>,
+    PathAddress(jid): PathAddress,
 ) -> Created<PasswordLink> {
     Ok(WithStatus(
         password_links::create(
@@ -617,7 +618,7 @@ pub(super) struct RemovedAccount {
 pub(super) async fn remove(
     caller: ReqData<Caller>,
     shared: Data<Shared>,
-    jid: Path<String>,
+    PathAddress(jid): PathAddress,
 ) -> ApiResult<RemovedAccount> {
     check_loss(&caller, &shared, &jid).await?;
     let before = shared.settings.status().tokens.clone();
@@ -642,7 +643,7 @@ async fn has_sessions(system: &System, jid: &BareJid) -> bool {
         .is_ok_and(|account| !account.clients.is_empty())
 }
 
-pub(super) async fn end_sessions(shared: Data<Shared>, jid: Path<String>) -> ApiResult {
+pub(super) async fn end_sessions(shared: Data<Shared>, PathAddress(jid): PathAddress) -> ApiResult {
     let (system, users) = users(&shared)?;
     let account = match users.existing(&jid).await {
         // A guest has sessions without an account.
@@ -653,9 +654,18 @@ pub(super) async fn end_sessions(shared: Data<Shared>, jid: Path<String>) -> Api
     Ok(Json(Done {}))
 }
 
-pub(super) async fn end_session(shared: Data<Shared>, path: Path<(String, String)>) -> ApiResult {
+#[derive(Deserialize)]
+pub(super) struct ResourcePath {
+    resource: String,
+}
+
+pub(super) async fn end_session(
+    shared: Data<Shared>,
+    PathAddress(jid): PathAddress,
+    path: Path<ResourcePath>,
+) -> ApiResult {
     let (system, users) = users(&shared)?;
-    let (jid, resource) = path.into_inner();
+    let ResourcePath { resource } = path.into_inner();
     system
         .order(
             &users.existing(&jid).await?,

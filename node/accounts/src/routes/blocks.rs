@@ -2,6 +2,8 @@
 //! clients are told at once.
 
 use actix_web::web::{Data, Json, Path};
+use jid::BareJid;
+use muster_api::addresses::{ContactPath, GivenAddress, PathAddress};
 use muster_api::asking::request;
 use muster_api::error::malformed;
 use muster_api::state::Shared;
@@ -20,7 +22,10 @@ pub(super) struct BlockList {
     blocked: Vec<String>,
 }
 
-pub(super) async fn list(shared: Data<Shared>, jid: Path<String>) -> ApiResult<BlockList> {
+pub(super) async fn list(
+    shared: Data<Shared>,
+    PathAddress(jid): PathAddress,
+) -> ApiResult<BlockList> {
     let account = users(&shared)?.1.existing(&jid).await?;
     let lists = request(
         &shared,
@@ -38,17 +43,30 @@ pub(super) async fn list(shared: Data<Shared>, jid: Path<String>) -> ApiResult<B
     }))
 }
 
-pub(super) async fn add(shared: Data<Shared>, path: Path<(String, String)>) -> ApiResult {
-    change("block", &shared, &path).await
+pub(super) async fn add(
+    shared: Data<Shared>,
+    PathAddress(jid): PathAddress,
+    path: Path<ContactPath>,
+) -> ApiResult {
+    change("block", &shared, &jid, &path.contact).await
 }
 
-pub(super) async fn remove(shared: Data<Shared>, path: Path<(String, String)>) -> ApiResult {
-    change("unblock", &shared, &path).await
+pub(super) async fn remove(
+    shared: Data<Shared>,
+    PathAddress(jid): PathAddress,
+    path: Path<ContactPath>,
+) -> ApiResult {
+    change("unblock", &shared, &jid, &path.contact).await
 }
 
-async fn change(verb: &'static str, shared: &Shared, (jid, other): &(String, String)) -> ApiResult {
+async fn change(
+    verb: &'static str,
+    shared: &Shared,
+    jid: &BareJid,
+    other: &GivenAddress,
+) -> ApiResult {
     let account = users(shared)?.1.existing(jid).await?;
-    let other = jid::Jid::new(other).map_err(|error| malformed(&error))?;
+    let other = other.parsed().map_err(|error| malformed(&error))?;
     let item = el("item", ns::BLOCKING).with("jid", other.as_str());
     request(
         shared,

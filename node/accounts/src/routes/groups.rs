@@ -6,9 +6,10 @@ use actix_web::http::StatusCode;
 use actix_web::web::{Data, Json, Path, Query, ReqData};
 use jid::BareJid;
 use muster_actors::System;
+use muster_api::addresses::{GivenAddress, PathAddress};
 use muster_api::caller::Caller;
 use muster_api::error::ApiError;
-use muster_api::guards::{hosted, parse};
+use muster_api::guards::hosted;
 use muster_api::paging::{PAGE, PAGE_MAX};
 use muster_api::state::Shared;
 use muster_api::{ApiResult, Created, Done, WithStatus, system};
@@ -57,7 +58,8 @@ pub(crate) struct GroupSettings {
     /// The ids of further groups. Their members and the members of this group are contacts.
     pub(crate) sees: Option<Vec<String>>,
     /// The rooms of which the members are members, with a bookmark that joins them.
-    pub(crate) rooms: Option<Vec<String>>,
+    #[schema(value_type = Option<Vec<String>>)]
+    pub(crate) rooms: Option<Vec<GivenAddress>>,
     pub(crate) role: Option<GroupRole>,
 }
 
@@ -85,7 +87,8 @@ pub struct GroupDetails {
     pub from_directory: bool,
     pub members_see_each_other: bool,
     pub sees: Vec<String>,
-    pub rooms: Vec<String>,
+    #[schema(value_type = Vec<String>)]
+    pub rooms: Vec<BareJid>,
     pub role: GroupRole,
     /// The number of members.
     pub members: usize,
@@ -116,7 +119,8 @@ pub struct MemberPage {
 #[serde(deny_unknown_fields)]
 #[allow(missing_docs)] // comments would enter the OpenAPI document
 pub struct GroupMember {
-    pub jid: String,
+    #[schema(value_type = String)]
+    pub jid: GivenAddress,
     /// The name in the contact lists of the other members.
     pub name: Option<String>,
 }
@@ -128,7 +132,8 @@ pub struct GroupMember {
 pub struct MemberChange {
     /// Accounts of the group's domain. An account that is a member already only gets the name.
     pub add: Vec<GroupMember>,
-    pub remove: Vec<String>,
+    #[schema(value_type = Vec<String>)]
+    pub remove: Vec<GivenAddress>,
 }
 
 /// The result of a change of members.
@@ -157,7 +162,7 @@ impl GroupSettings {
         let old = old.clone();
         let rooms = self
             .rooms
-            .map(|rooms| rooms.iter().map(|room| parse(room)).collect())
+            .map(|rooms| rooms.iter().map(GivenAddress::strict).collect())
             .transpose()?;
         let role = self.role.map(|role| match role {
             GroupRole::None => None,
@@ -189,7 +194,7 @@ fn details(system: &System, (id, group, members): (String, Group, usize)) -> Gro
         from_directory: group.is_from_directory,
         members_see_each_other: group.members_see_each_other,
         sees: group.sees.into_iter().collect(),
-        rooms: group.rooms.iter().map(ToString::to_string).collect(),
+        rooms: group.rooms.into_iter().collect(),
         role: match group.role {
             None => GroupRole::None,
             Some(Role::Viewer) => GroupRole::Viewer,
@@ -330,7 +335,10 @@ pub(super) async fn list(
     }))
 }
 
-pub(super) async fn of_account(shared: Data<Shared>, jid: Path<String>) -> ApiResult<GroupPage> {
+pub(super) async fn of_account(
+    shared: Data<Shared>,
+    PathAddress(jid): PathAddress,
+) -> ApiResult<GroupPage> {
     let (system, users) = users(&shared)?;
     let mut found = vec![];
     for id in groups::of_account(&users.host, &users.existing(&jid).await?).await? {
@@ -425,7 +433,7 @@ pub(super) async fn members(
     let mut found = groups::members_in(&system.accounts(), &id, range).await?;
     let next = search.cut(&mut found, |member| member.address.to_string());
     let listed = |Member { address, name }| GroupMember {
-        jid: address.to_string(),
+        jid: address.into(),
         name,
     };
     Ok(Json(MemberPage {
@@ -446,7 +454,7 @@ pub(super) async fn change_members(
     require_local(&group)?;
     let mut add = vec![];
     for GroupMember { jid, name } in &change.add {
-        let address = parse(jid)?;
+        let address = jid.strict()?;
         if address.node().is_none() || address.domain().as_str() != id.domain {
             return Err(ApiError::bad_request(format!(
                 "{jid} is not an account of {}",
@@ -467,7 +475,7 @@ pub(super) async fn change_members(
     let remove = change
         .remove
         .iter()
-        .map(|jid| parse(jid))
+        .map(GivenAddress::strict)
         .collect::<Result<Vec<_>, _>>()?;
     for jid in add.iter().map(|member| &member.address).chain(&remove) {
         caller.record(jid.clone());

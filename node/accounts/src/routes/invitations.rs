@@ -3,6 +3,7 @@
 use actix_web::web::{Data, Json, Path, Query, ReqData};
 use jid::BareJid;
 use muster_actors::storage::Batch;
+use muster_api::addresses::GivenAddress;
 use muster_api::caller::Caller;
 use muster_api::error::ApiError;
 use muster_api::paging::{DomainFilter, PAGE, PAGE_MAX};
@@ -26,7 +27,8 @@ const GROUPS_MAX: usize = 20;
 pub(super) struct InvitationQuery {
     /// Only those of this account or domain. Default: those of the caller's domains. A domain also
     /// has the invitations of its accounts that permit a registration.
-    owner: Option<String>,
+    #[param(value_type = Option<String>)]
+    owner: Option<GivenAddress>,
     /// Only those after this one: `next` of the previous page.
     after: Option<String>,
     /// The maximum number of entries: 50 by default, at most 1000.
@@ -70,7 +72,7 @@ pub(super) async fn invite(
     [owner]
         .iter()
         .chain(&name)
-        .try_for_each(|address| caller.authorize(address.as_str()))?;
+        .try_for_each(|address| caller.authorize(address))?;
     if request.groups.len() > GROUPS_MAX {
         return Err(ApiError::bad_request(format!(
             "an invitation can name {GROUPS_MAX} groups"
@@ -120,7 +122,12 @@ pub(super) async fn list(
     let storage = system.storage();
     let owners = match &page_query.owner {
         Some(owner) => vec![owner.clone()],
-        None => domain.select(caller.domains()),
+        None => Vec::from_iter(
+            domain
+                .select(caller.domains())
+                .into_iter()
+                .map(GivenAddress::from),
+        ),
     };
     let limit = page_query.limit.unwrap_or(PAGE).clamp(1, PAGE_MAX);
     let after = page_query.after.as_deref().unwrap_or_default();
@@ -130,11 +137,11 @@ pub(super) async fn list(
     }
 
     let mut found = Vec::new();
-    let list = async |owner: &String| {
-        let owner = BareJid::new(owner).map_err(|error| {
+    let list = async |owner: &GivenAddress| {
+        let owner = owner.parsed_bare().map_err(|error| {
             ApiError::bad_request(format!("the owner is not an address: {error}"))
         })?;
-        caller.authorize(owner.as_str())?;
+        caller.authorize(&owner)?;
         Ok::<_, ApiError>(invitations::list(&*storage, &owner, after, limit + 1).await?)
     };
     for some in owners.chunks(muster_api::paging::DOMAINS_AT_ONCE) {
@@ -174,11 +181,11 @@ pub(super) async fn revoke(
     let found = invitations::find(&*storage, &domains, &token).await?;
     let (token, invitation) =
         found.ok_or_else(|| ApiError::not_found("there is no such invitation"))?;
-    caller.authorize(token.owner.as_str())?;
+    caller.authorize(&token.owner)?;
     invitation
         .name
         .iter()
-        .try_for_each(|name| caller.authorize(name))?;
+        .try_for_each(|name| caller.authorize_name(name))?;
     storage
         .write(Batch::unfenced(invitation.removal_writes(&token)))
         .await?;

@@ -6,11 +6,10 @@ use actix_web::HttpRequest;
 use actix_web::web::{Data, Json, ReqData};
 use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
-use jid::BareJid;
 use muster_actors::System;
 use muster_api::ApiResult;
 use muster_api::caller::Caller;
-use muster_api::error::{ApiError, malformed};
+use muster_api::error::ApiError;
 use muster_api::forwarding::{self, calling_site, is_forwarded};
 use muster_api::reply::invalid_answer;
 use muster_api::site_calls::{Moving, other_home};
@@ -46,14 +45,14 @@ pub(super) async fn link(
     let mut by_home = BTreeMap::<_, Vec<_>>::new();
     let mut seen = BTreeSet::new();
     for entry in std::mem::take(&mut request.accounts) {
-        caller.authorize(&entry.jid)?;
-        let address = BareJid::new(&entry.jid).map_err(|error| malformed(&error))?;
+        let address = entry.jid.bare()?;
+        caller.authorize(&address)?;
         if !seen.insert(address.clone()) {
             return Err(ApiError::bad_request(format!("{address} appears twice")));
         }
         let home = other_home(&system.options(), &address);
         by_home.entry(home).or_default().push(LinkEntry {
-            jid: address.to_string(),
+            jid: address.into(),
             ..entry
         });
     }
@@ -89,7 +88,7 @@ pub(super) async fn link(
 
 fn failure(entry: &LinkEntry, why: impl ToString) -> LinkedAccount {
     LinkedAccount {
-        jid: entry.jid.clone(),
+        jid: entry.jid.to_string(),
         result: LinkResult::Failed,
         note: Some(why.to_string()),
     }
@@ -123,7 +122,7 @@ async fn link_here(
     let results = stream::iter(&request.accounts).map(|entry| async move {
         let audit = |old: &Credentials, new: &Credentials, confirmed: bool| {
             let who = caller.name();
-            let account = &entry.jid;
+            let account = entry.jid.as_str();
             let from = binding(old);
             let to = binding(new);
             audit!(
@@ -140,7 +139,7 @@ async fn link_here(
         };
         match linker.link(entry, audit).await {
             Ok((result, note)) => LinkedAccount {
-                jid: entry.jid.clone(),
+                jid: entry.jid.to_string(),
                 result,
                 note: note.map(Into::into),
             },
@@ -165,10 +164,10 @@ async fn link_at(
     }
     let call = forwarding::call(http, json!(request).to_string(), Some(caller.known()));
     let LinkReport { accounts, .. } = forwarding::send(system, site, &call).await?.json()?;
-    let asked = BTreeSet::from_iter(request.accounts.iter().map(|entry| &entry.jid));
+    let asked = BTreeSet::from_iter(request.accounts.iter().map(|entry| entry.jid.as_str()));
     accounts
         .iter()
-        .map(|account| &account.jid)
+        .map(|account| account.jid.as_str())
         .eq(asked)
         .then_some(accounts)
         .ok_or_else(invalid_answer)

@@ -2,8 +2,9 @@
 
 use std::cmp::Reverse;
 
-use actix_web::web::{Data, Json, Path};
+use actix_web::web::{Data, Json};
 use data_encoding::BASE64;
+use muster_api::addresses::PathAddress;
 use muster_api::asking::inspect;
 use muster_api::error::{ApiError, check_stanza};
 use muster_api::state::Shared;
@@ -61,7 +62,10 @@ struct ClientPresence {
     priority: i8,
 }
 
-pub(super) async fn show(shared: Data<Shared>, jid: Path<String>) -> ApiResult<Profile> {
+pub(super) async fn show(
+    shared: Data<Shared>,
+    PathAddress(jid): PathAddress,
+) -> ApiResult<Profile> {
     let (system, users) = users(&shared)?;
     let request = Stanza::iq(IqType::Get, "", Some(&el("vCard", ns::VCARD)));
     let answer = system
@@ -83,7 +87,11 @@ pub(super) async fn show(shared: Data<Shared>, jid: Path<String>) -> ApiResult<P
     }))
 }
 
-pub(super) async fn set(shared: Data<Shared>, jid: Path<String>, new: Json<Profile>) -> ApiResult {
+pub(super) async fn set(
+    shared: Data<Shared>,
+    PathAddress(jid): PathAddress,
+    new: Json<Profile>,
+) -> ApiResult {
     let (system, users) = users(&shared)?;
     let Profile {
         name,
@@ -124,7 +132,10 @@ pub(super) async fn set(shared: Data<Shared>, jid: Path<String>, new: Json<Profi
     Ok(Json(Done {}))
 }
 
-pub(super) async fn presence(shared: Data<Shared>, jid: Path<String>) -> ApiResult<Presence> {
+pub(super) async fn presence(
+    shared: Data<Shared>,
+    PathAddress(jid): PathAddress,
+) -> ApiResult<Presence> {
     let (system, users) = users(&shared)?;
     let mut details = inspect::<InspectAccount>(&system, &users.existing(&jid).await?).await?;
     details

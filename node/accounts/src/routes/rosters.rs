@@ -2,8 +2,9 @@
 //! a roster push at once.
 
 use actix_web::web::{Data, Json, Path};
-use jid::{BareJid, Jid};
+use jid::BareJid;
 use muster_actors::System;
+use muster_api::addresses::{ContactPath, PathAddress};
 use muster_api::error::{ApiError, check_stanza};
 use muster_api::state::Shared;
 use muster_api::{ApiResult, Done};
@@ -61,7 +62,7 @@ async fn roster_request(
     check_stanza(system.request(request).await?)
 }
 
-pub(super) async fn list(shared: Data<Shared>, jid: Path<String>) -> ApiResult<Roster> {
+pub(super) async fn list(shared: Data<Shared>, PathAddress(jid): PathAddress) -> ApiResult<Roster> {
     let (system, users) = users(&shared)?;
     let answer = roster_request(&system, users.existing(&jid).await?, IqType::Get, None).await?;
     let query = answer.child("query", ns::ROSTER);
@@ -79,20 +80,13 @@ pub(super) async fn list(shared: Data<Shared>, jid: Path<String>) -> ApiResult<R
     Ok(Json(Roster { contacts }))
 }
 
-fn parse_contact(contact: &str) -> Result<String, ApiError> {
-    let jid = Jid::new(contact).map_err(|error| {
-        ApiError::bad_request(format!("{contact:?} is not an address: {error}"))
-    })?;
-    Ok(jid.into_bare().to_string())
-}
-
 pub(super) async fn set(
     shared: Data<Shared>,
-    path: Path<(String, String)>,
+    PathAddress(jid): PathAddress,
+    path: Path<ContactPath>,
     contact: Json<Contact>,
 ) -> ApiResult {
     let (system, users) = users(&shared)?;
-    let (jid, other) = path.into_inner();
     let subscription = contact.subscription.map(|subscription| match subscription {
         Subscription::None => "none",
         Subscription::To => "to",
@@ -104,7 +98,7 @@ pub(super) async fn set(
         .iter()
         .map(|group| el("group", ns::ROSTER).text_of(group.as_str()));
     let item = el("item", ns::ROSTER)
-        .with("jid", parse_contact(&other)?)
+        .with("jid", path.contact.any()?.as_bare_str())
         .with_some("name", contact.name.as_deref())
         .with_some("subscription", subscription)
         .children_of(groups);
@@ -118,11 +112,14 @@ pub(super) async fn set(
     Ok(Json(Done {}))
 }
 
-pub(super) async fn remove(shared: Data<Shared>, path: Path<(String, String)>) -> ApiResult {
+pub(super) async fn remove(
+    shared: Data<Shared>,
+    PathAddress(jid): PathAddress,
+    path: Path<ContactPath>,
+) -> ApiResult {
     let (system, users) = users(&shared)?;
-    let (jid, other) = path.into_inner();
     let item = el("item", ns::ROSTER)
-        .with("jid", parse_contact(&other)?)
+        .with("jid", path.contact.any()?.as_bare_str())
         .with("subscription", "remove");
     roster_request(
         &system,

@@ -1,9 +1,10 @@
 //! The second factor in the API: the request for a code at login, and the reset.
 
 use actix_web::http::StatusCode;
-use actix_web::web::{Data, Json, Path};
+use actix_web::web::{Data, Json};
 use muster_actors::System;
 use muster_actors::diagnostics::LoginAttempt;
+use muster_api::addresses::PathAddress;
 use muster_api::error::{ApiError, TotpChallenge};
 use muster_api::rpc::query_all;
 use muster_api::state::Shared;
@@ -91,7 +92,10 @@ pub(super) async fn require(
     Err(ApiError::new(status, reason))
 }
 
-pub(super) async fn reset(shared: Data<Shared>, jid: Path<String>) -> ApiResult<EnrolmentLink> {
+pub(super) async fn reset(
+    shared: Data<Shared>,
+    PathAddress(jid): PathAddress,
+) -> ApiResult<EnrolmentLink> {
     let (system, users) = accounts::users(&shared)?;
     let link = totp::reset(&users, &jid).await?;
     query_all(&system, &muster_api::requests::Logout).await;

@@ -213,6 +213,7 @@ fn new_files(plan: &Plan<'_>) -> Vec<NewFile> {
 /// account keeps its password.
 fn first_administrator(config: &Config, admin: &str) -> Result<PasswordLink, Failure> {
     change_users(config, "init", &[admin], async |users| {
+        let admin = &muster_accounts::users::parse_address(admin)?;
         match users.add(admin, &random_secret()).await {
             Ok(_) | Err(UserError::Exists(_)) => {
                 password_links::create(&users, admin, OPERATOR, None).await

@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 
 use actix_web::web::{Data, Json, Query, ReqData};
 use futures_util::future::join3;
-use jid::{BareJid, Jid};
+use jid::BareJid;
 use muster_actors::{NodeStatus, RingSample, RingStatus, Status, keep_longest};
+use muster_api::addresses::GivenAddress;
 use muster_api::asking::ask_nodes;
 use muster_api::caller::Caller;
 use muster_api::error::ApiError;
@@ -176,11 +177,14 @@ pub(super) async fn status(shared: Data<Shared>) -> ApiResult<ClusterStatus> {
 #[derive(Deserialize, IntoParams)]
 pub(super) struct RingQuery {
     /// An account or a room.
-    jid: String,
+    #[param(value_type = String)]
+    jid: GivenAddress,
 }
 
 pub(super) async fn ring(shared: Data<Shared>, query: Query<RingQuery>) -> ApiResult<Ring> {
-    let jid = Jid::new(&query.jid)
+    let jid = query
+        .jid
+        .parsed()
         .map_err(|error| ApiError::bad_request(format!("{:?} is not a JID: {error}", query.jid)))?;
     let RingStatus {
         slot,

@@ -8,8 +8,9 @@ use jid::BareJid;
 use muster_accounts::logins::{self, Logins};
 use muster_actors::diagnostics::Trace;
 use muster_actors::{System, now};
+use muster_api::addresses::{GivenAddress, PathAddress};
 use muster_api::caller::Caller;
-use muster_api::error::{ApiError, malformed};
+use muster_api::error::ApiError;
 use muster_api::state::Shared;
 use muster_api::{ApiResult, Created, Done, WithStatus, system};
 use muster_proto::audit;
@@ -28,7 +29,8 @@ const SECONDS_MAX: u64 = 3_600;
 #[serde(deny_unknown_fields)]
 pub struct NewTrace {
     /// An account, a room, a component, another server, or a user of these two.
-    pub jid: String,
+    #[schema(value_type = String)]
+    pub jid: GivenAddress,
     /// The duration: 600 by default, at most 3600.
     pub seconds: Option<u64>,
 }
@@ -46,8 +48,10 @@ pub(super) struct TraceQuery {
     after: String,
 }
 
-pub(super) async fn logins(shared: Data<Shared>, jid: Path<String>) -> ApiResult<Logins> {
-    let account = BareJid::new(&jid).map_err(|error| malformed(&error))?;
+pub(super) async fn logins(
+    shared: Data<Shared>,
+    PathAddress(account): PathAddress,
+) -> ApiResult<Logins> {
     if account.node().is_none() || shared.options().domain(account.domain().as_str()).is_none() {
         return Err(ApiError::bad_request(format!(
             "{account} is not the address of an account on this server"
@@ -70,9 +74,9 @@ pub(super) async fn start(
     shared: Data<Shared>,
     new: Json<NewTrace>,
 ) -> Created<Trace> {
-    caller.authorize(&new.jid)?;
+    let jid = new.jid.bare()?;
+    caller.authorize(&jid)?;
     let system = system(&shared)?;
-    let jid = BareJid::new(&new.jid).map_err(|error| malformed(&error))?;
     // Its trace would include accounts with more rights than the caller has.
     if jid.node().is_none() && system.options().host(jid.as_str()).is_some() {
         let why =
@@ -120,7 +124,7 @@ fn find(system: &System, caller: &Caller, id: &str) -> Result<Trace, ApiError> {
     let trace = trace.ok_or_else(|| {
         ApiError::not_found("there is no such trace, or it has ended: start another")
     })?;
-    caller.authorize(&trace.jid)?;
+    caller.authorize_name(&trace.jid)?;
     Ok(trace)
 }
 

@@ -5,6 +5,7 @@ use actix_web::web::{Data, Json, Path};
 use jid::BareJid;
 use muster_actors::System;
 use muster_actors::other_sites::SiteError;
+use muster_api::addresses::GivenAddress;
 use muster_api::error::ApiError;
 use muster_api::state::Shared;
 use muster_api::{ApiResult, system};
@@ -38,14 +39,15 @@ pub struct AddressHome {
     pub problem: Option<String>,
 }
 
-fn parse(system: &System, address: &str) -> Result<BareJid, ApiError> {
+fn parse(system: &System, address: &GivenAddress) -> Result<BareJid, ApiError> {
     if !system.options().sites.is_enabled() {
         return Err(ApiError::new(
             StatusCode::CONFLICT,
             "this cluster is no site: see `muster site init`",
         ));
     }
-    let parsed = BareJid::new(address)
+    let parsed = address
+        .parsed_bare()
         .ok()
         .filter(|address| address.node().is_some());
     parsed.ok_or_else(|| {
@@ -83,7 +85,10 @@ fn report(system: &System, status: Result<MoveStatus, SiteError>) -> ApiResult<A
     }))
 }
 
-pub(super) async fn show(shared: Data<Shared>, address: Path<String>) -> ApiResult<AddressHome> {
+pub(super) async fn show(
+    shared: Data<Shared>,
+    address: Path<GivenAddress>,
+) -> ApiResult<AddressHome> {
     let system = system(&shared)?;
     let address = parse(&system, &address)?;
     let status = system.site().homes.move_status(&address).await;
@@ -106,7 +111,7 @@ pub(super) async fn show(shared: Data<Shared>, address: Path<String>) -> ApiResu
 
 pub(super) async fn start(
     shared: Data<Shared>,
-    address: Path<String>,
+    address: Path<GivenAddress>,
     new: Json<NewMove>,
 ) -> ApiResult<AddressHome> {
     let system = system(&shared)?;
@@ -133,7 +138,10 @@ pub(super) async fn start(
     )
 }
 
-pub(super) async fn cancel(shared: Data<Shared>, address: Path<String>) -> ApiResult<AddressHome> {
+pub(super) async fn cancel(
+    shared: Data<Shared>,
+    address: Path<GivenAddress>,
+) -> ApiResult<AddressHome> {
     let system = system(&shared)?;
     report(
         &system,

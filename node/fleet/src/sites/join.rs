@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use muster_accounts::users::Users;
+use muster_accounts::users::{Users, parse_address};
 use muster_actors::System;
 use muster_certificates::now;
 use muster_proto::accounts::REMOVALS;
@@ -279,7 +279,9 @@ async fn unused_administrators(system: &System) -> Result<Vec<String>, Membershi
 
 async fn remove_accounts(system: &System, accounts: &[String]) -> Result<(), MembershipError> {
     for account in accounts {
-        Users::of_node(system).remove(account).await?;
+        Users::of_node(system)
+            .remove(&parse_address(account)?)
+            .await?;
     }
     // A removal that continued after the join would reach the account of that name at another site.
     for domain in system

@@ -7,6 +7,7 @@ use jid::BareJid;
 use minidom::Element;
 use muster_accounts::routes::accounts::users;
 use muster_actors::System;
+use muster_api::addresses::{IdPath, PathAddress};
 use muster_api::asking::request;
 use muster_api::caller::Caller;
 use muster_api::error::ApiError;
@@ -171,7 +172,7 @@ impl From<ArchiveError> for ApiError {
 pub(super) async fn of_account(
     caller: ReqData<Caller>,
     shared: Data<Shared>,
-    jid: Path<String>,
+    PathAddress(jid): PathAddress,
     filter: Query<ArchiveFilter>,
 ) -> ApiResult<ArchivePage> {
     let account = users(&shared)?.1.existing(&jid).await?;
@@ -181,7 +182,7 @@ pub(super) async fn of_account(
 pub(super) async fn of_room(
     caller: ReqData<Caller>,
     shared: Data<Shared>,
-    jid: Path<String>,
+    PathAddress(jid): PathAddress,
     filter: Query<ArchiveFilter>,
 ) -> ApiResult<ArchivePage> {
     query(&caller, &shared, &room(&shared, &jid)?, filter.into_inner()).await
@@ -401,9 +402,10 @@ async fn copies_at(
 pub(super) async fn remove_from_account(
     caller: ReqData<Caller>,
     shared: Data<Shared>,
-    path: Path<(String, String)>,
+    PathAddress(jid): PathAddress,
+    path: Path<IdPath>,
 ) -> ApiResult<RemovedMessage> {
-    let (jid, id) = path.into_inner();
+    let IdPath { id } = path.into_inner();
     let options = shared.settings.options();
     let account = users(&shared)?.1.existing(&jid).await?;
     let may_change = |peer: &BareJid| {
@@ -445,9 +447,10 @@ pub(super) async fn remove_from_account(
 
 pub(super) async fn remove_from_room(
     shared: Data<Shared>,
-    path: Path<(String, String)>,
+    PathAddress(jid): PathAddress,
+    path: Path<IdPath>,
 ) -> ApiResult {
-    let (jid, id) = path.into_inner();
+    let IdPath { id } = path.into_inner();
     let room = room(&shared, &jid)?;
     for message in to_remove(&shared, &room, &id)
         .await?
@@ -464,7 +467,7 @@ pub(super) async fn remove_from_room(
 
 pub(super) async fn export(
     shared: Data<Shared>,
-    jid: Path<String>,
+    PathAddress(jid): PathAddress,
     cursor: Query<ExportCursor>,
 ) -> ApiResult<ExportPage> {
     let (system, users) = users(&shared)?;
@@ -483,12 +486,18 @@ pub(super) async fn export(
     Ok(Json(ExportPage { records, next }))
 }
 
-pub(super) async fn erase_of_account(shared: Data<Shared>, jid: Path<String>) -> ApiResult {
+pub(super) async fn erase_of_account(
+    shared: Data<Shared>,
+    PathAddress(jid): PathAddress,
+) -> ApiResult {
     let account = users(&shared)?.1.existing(&jid).await?;
     erase(&shared, &account).await
 }
 
-pub(super) async fn erase_of_room(shared: Data<Shared>, jid: Path<String>) -> ApiResult {
+pub(super) async fn erase_of_room(
+    shared: Data<Shared>,
+    PathAddress(jid): PathAddress,
+) -> ApiResult {
     erase(&shared, &room(&shared, &jid)?).await
 }
 

@@ -4,6 +4,7 @@
 use actix_web::web::{Data, Json, Path, Query};
 use minidom::Element;
 use muster_accounts::routes::accounts::users;
+use muster_api::addresses::{ContactPath, PathAddress};
 use muster_api::error::{ApiError, malformed};
 use muster_api::state::Shared;
 use muster_api::{ApiResult, Done};
@@ -75,7 +76,7 @@ fn number(element: &Element, name: &str) -> u64 {
 
 pub(super) async fn list(
     shared: Data<Shared>,
-    jid: Path<String>,
+    PathAddress(jid): PathAddress,
     filter: Query<ConversationFilter>,
 ) -> ApiResult<ConversationPage> {
     let set = el("set", ns::RSM)
@@ -137,13 +138,13 @@ fn preview(result: &Element) -> Option<ArchivedMessage> {
 
 pub(super) async fn mark_read(
     shared: Data<Shared>,
-    path: Path<(String, String)>,
+    PathAddress(jid): PathAddress,
+    path: Path<ContactPath>,
     position: Json<ReadPosition>,
 ) -> ApiResult {
-    let (jid, contact) = path.into_inner();
-    let contact = jid::Jid::new(&contact).map_err(|error| malformed(&error))?;
+    let contact = path.contact.parsed().map_err(|error| malformed(&error))?;
     let account = users(&shared)?.1.existing(&jid).await?;
-    let id = match (&position.id, rooms::room(&shared, contact.as_str())) {
+    let id = match (&position.id, rooms::room(&shared, &contact)) {
         (None, _) => None,
         (Some(id), Ok(room)) => Some(archive_id(&shared, &room, None, id).await?),
         (Some(id), Err(_)) => {

@@ -8,6 +8,7 @@ use actix_web::{Either, HttpRequest};
 use futures_util::future::try_join;
 use jid::BareJid;
 use muster_actors::{System, now};
+use muster_api::addresses::{ContactPath, GivenAddress, PathAddress};
 use muster_api::caller::Caller;
 use muster_api::error::ApiError;
 use muster_api::forwarding::{self, is_forwarded};
@@ -106,13 +107,12 @@ pub(super) async fn show(
     request: HttpRequest,
     caller: ReqData<Caller>,
     shared: Data<Shared>,
-    path: Path<(String, String)>,
+    PathAddress(first): PathAddress,
+    path: Path<ContactPath>,
     filter: Query<StatusFilter>,
 ) -> Result<Either<Json<DeliveryStatusPage>, Json<Side>>, ApiError> {
     let system = system(&shared)?;
-    let (first, second) = path.into_inner();
-    let first = bare_address(&first)?;
-    let second = bare_address(&second)?;
+    let second = bare_address(&path.contact)?;
     if !has_archive(&system.options(), &first) {
         let why = format!(
             "{first} is no account and no room of this server: name the local address first"
@@ -154,10 +154,10 @@ pub(super) async fn show(
     Ok(Either::Left(Json(page)))
 }
 
-fn bare_address(text: &str) -> Result<BareJid, ApiError> {
-    BareJid::new(text).map_err(|error| {
+fn bare_address(given: &GivenAddress) -> Result<BareJid, ApiError> {
+    given.parsed_bare().map_err(|error| {
         ApiError::bad_request(format!(
-            "{text:?} is not an address such as juliet@example.org ({error})"
+            "{given:?} is not an address such as juliet@example.org ({error})"
         ))
     })
 }

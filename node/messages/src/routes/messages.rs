@@ -1,11 +1,12 @@
 //! Messages that programs send to accounts and rooms.
 
-use actix_web::web::{Data, Json, Path, ReqData};
+use actix_web::web::{Data, Json, ReqData};
 use data_encoding::HEXLOWER;
 use jid::{BareJid, Jid};
 use muster_accounts::routes::accounts::users;
 use muster_accounts::users::{UserError, Users};
 use muster_actors::System;
+use muster_api::addresses::{GivenAddress, PathAddress};
 use muster_api::caller::Caller;
 use muster_api::error::{ApiError, check_stanza};
 use muster_api::idempotency::{IdempotencyKey, KeyUse, Outcome};
@@ -32,11 +33,12 @@ const SERVER_PAYLOADS: Facts = Facts::CARBON
     .union(Facts::PUBSUB_EVENT);
 
 /// A message.
-#[derive(Default, Deserialize, ToSchema)]
+#[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Message {
     /// An account, one of its clients, or a room.
-    to: String,
+    #[schema(value_type = String)]
+    to: GivenAddress,
     /// The text.
     body: Option<String>,
     /// The subject.
@@ -142,8 +144,9 @@ fn check_queueing(options: &Options, to: &BareJid, has_key: bool) -> Result<(), 
 
 /// The account in whose name the caller sends.
 async fn sender(caller: &Caller, users: &Users, from: &str) -> Result<BareJid, ApiError> {
-    caller.authorize(from)?;
-    let account = users.existing(from).await?;
+    let from = GivenAddress::from(from).bare()?;
+    caller.authorize(&from)?;
+    let account = users.existing(&from).await?;
     if users.host.providers.is_disabled(&account).await? {
         return Err(UserError::Disabled(account).into());
     }
@@ -157,9 +160,7 @@ pub(super) async fn send(
     message: Json<Message>,
 ) -> ApiResult<SendResult> {
     let (system, users) = users(&shared)?;
-    let to = Jid::new(&message.to).map_err(|error| {
-        ApiError::bad_request(format!("{:?} is not an address: {error}", message.to))
-    })?;
+    let to = message.to.any()?;
     caller.record(to.to_bare());
     let options = &*system.options();
     let require_receiver = |to: &Jid| match options.host(to.domain().as_str()) {
@@ -190,7 +191,7 @@ pub(super) async fn send(
         .iter()
         .try_for_each(require_receiver)?;
     if options.domain(to.domain().as_str()).is_some() && !(queued && account.is_some()) {
-        users.existing(to.to_bare().as_str()).await?;
+        users.existing(&to.to_bare()).await?;
     }
     let from = account
         .as_ref()
@@ -284,14 +285,18 @@ fn server_address(caller: &Caller, options: &Options, to: &Jid) -> Result<BareJi
 pub(super) async fn set_subject(
     caller: ReqData<Caller>,
     shared: Data<Shared>,
-    jid: Path<String>,
+    PathAddress(jid): PathAddress,
     new: Json<NewSubject>,
 ) -> ApiResult {
     let system = system(&shared)?;
     let room = Jid::from(rooms::room(&shared, &jid)?);
     let message = Message {
+        to: jid.into(),
+        body: None,
         subject: Some(new.into_inner().subject),
-        ..Message::default()
+        payload: None,
+        kind: None,
+        from: None,
     };
     let stanza = message.to_stanza(MessageType::Groupchat, &system.options())?;
     let stanza = stanza

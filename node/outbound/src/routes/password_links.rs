@@ -5,7 +5,7 @@
 //! or phone number in the operator's own records.
 
 use actix_web::http::StatusCode;
-use actix_web::web::{Data, Json, Path, ReqData};
+use actix_web::web::{Data, Json, ReqData};
 use futures_util::future::join_all;
 use jid::BareJid;
 use muster_accounts::account_rates;
@@ -13,6 +13,7 @@ use muster_accounts::password_links::{self, LinkAccount, Recipient};
 use muster_accounts::routes::accounts::users;
 use muster_actors::KeyedSemaphore;
 use muster_api::ApiResult;
+use muster_api::addresses::PathAddress;
 use muster_api::caller::Caller;
 use muster_api::error::ApiError;
 use muster_api::state::Shared;
@@ -68,7 +69,7 @@ pub(super) async fn send(
     caller: ReqData<Caller>,
     shared: Data<Shared>,
     requests: Data<LinkRequests>,
-    jid: Path<String>,
+    PathAddress(jid): PathAddress,
 ) -> ApiResult<SentPasswordLink> {
     let (_, users) = users(&shared)?;
     let found = LinkAccount::read(&users, &jid).await?;

@@ -6,6 +6,7 @@ use jid::BareJid;
 use minidom::Element;
 use muster_accounts::routes::accounts::users;
 use muster_actors::System;
+use muster_api::addresses::{IdPath, PathAddress};
 use muster_api::caller::Caller;
 use muster_api::error::{ApiError, check_stanza};
 use muster_api::state::Shared;
@@ -95,7 +96,10 @@ async fn ask(
         .collect())
 }
 
-pub(super) async fn list(shared: Data<Shared>, jid: Path<String>) -> ApiResult<PushRegistrations> {
+pub(super) async fn list(
+    shared: Data<Shared>,
+    PathAddress(jid): PathAddress,
+) -> ApiResult<PushRegistrations> {
     let (system, users) = users(&shared)?;
     let account = users.existing(&jid).await?;
     let web_push = provider(
@@ -113,7 +117,7 @@ pub(super) async fn list(shared: Data<Shared>, jid: Path<String>) -> ApiResult<P
 pub(super) async fn add(
     caller: ReqData<Caller>,
     shared: Data<Shared>,
-    jid: Path<String>,
+    PathAddress(jid): PathAddress,
     device: Json<PushDevice>,
 ) -> Created<PushRegistration> {
     let (system, users) = users(&shared)?;
@@ -155,10 +159,13 @@ pub(super) async fn add(
         .ok_or_else(|| ApiError::unavailable("the account has not confirmed the registration"))
 }
 
-pub(super) async fn remove(shared: Data<Shared>, path: Path<(String, String)>) -> ApiResult {
+pub(super) async fn remove(
+    shared: Data<Shared>,
+    PathAddress(jid): PathAddress,
+    path: Path<IdPath>,
+) -> ApiResult {
     let (system, users) = users(&shared)?;
-    let (jid, id) = path.into_inner();
-    let number = u64::from_str_radix(&id, 16)
+    let number = u64::from_str_radix(&path.id, 16)
         .map_err(|_| ApiError::not_found("no registration has this id"))?;
     let request = el("remove", ns::DIRECT_PUSH).with("id", format!("{number:x}"));
     ask(&system, users.existing(&jid).await?, IqType::Set, request).await?;

@@ -4,10 +4,11 @@
 use std::collections::BTreeMap;
 
 use actix_web::http::StatusCode;
-use actix_web::web::{Data, Json, Path, Query, ReqData};
+use actix_web::web::{Data, Json, Query, ReqData};
 use futures_util::future::try_join_all;
 use jid::BareJid;
 use minidom::Element;
+use muster_api::addresses::{GivenAddress, PathAddress};
 use muster_api::asking::{inspect, request};
 use muster_api::caller::Caller;
 use muster_api::error::ApiError;
@@ -94,7 +95,8 @@ pub(super) enum Role {
 #[serde(deny_unknown_fields)]
 pub(super) struct AffiliationEntry {
     /// The address of a user, or a domain.
-    jid: String,
+    #[schema(value_type = String)]
+    jid: GivenAddress,
     affiliation: Affiliation,
     /// The registered nickname, which no other user can take. Without one, a member writes
     /// under the user name, or under a neutral nickname in an anonymous room.
@@ -154,7 +156,7 @@ async fn fields(shared: &Shared, room: &BareJid) -> Result<Vec<Field>, ApiError>
 
 pub(super) async fn configuration(
     shared: Data<Shared>,
-    jid: Path<String>,
+    PathAddress(jid): PathAddress,
 ) -> ApiResult<RoomConfiguration> {
     let describe = |field: Field| {
         let kind = field.kind.unwrap_or(FieldKind::TextSingle);
@@ -214,7 +216,7 @@ fn submitted(offered: &[Field], name: &str, values: &[String]) -> Result<Field, 
 pub(super) async fn configure(
     caller: ReqData<Caller>,
     shared: Data<Shared>,
-    jid: Path<String>,
+    PathAddress(jid): PathAddress,
     change: Json<ConfigurationChange>,
 ) -> ApiResult {
     let room = room(&shared, &jid)?;
@@ -258,7 +260,7 @@ pub(super) async fn configure(
 
 pub(super) async fn affiliations(
     shared: Data<Shared>,
-    jid: Path<String>,
+    PathAddress(jid): PathAddress,
     cursor: Query<Cursor>,
     filter: Query<AffiliationFilter>,
 ) -> ApiResult<AffiliationPage> {
@@ -304,7 +306,7 @@ pub(super) async fn affiliations(
             entries.insert(
                 jid.to_owned(),
                 AffiliationEntry {
-                    jid: jid.to_owned(),
+                    jid: jid.into(),
                     affiliation,
                     nick,
                     reason,
@@ -319,12 +321,12 @@ pub(super) async fn affiliations(
 pub(super) async fn set_affiliation(
     caller: ReqData<Caller>,
     shared: Data<Shared>,
-    jid: Path<String>,
+    PathAddress(jid): PathAddress,
     entry: Json<AffiliationEntry>,
 ) -> ApiResult {
     let room = room(&shared, &jid)?;
     let affiliation = name(entry.affiliation);
-    let user = BareJid::new(&entry.jid).map_err(|error| {
+    let user = entry.jid.parsed_bare().map_err(|error| {
         ApiError::bad_request(format!(
             "{:?} is not the address of a user or a domain ({error})",
             entry.jid
@@ -342,7 +344,7 @@ pub(super) async fn set_affiliation(
 pub(super) async fn set_role(
     caller: ReqData<Caller>,
     shared: Data<Shared>,
-    jid: Path<String>,
+    PathAddress(jid): PathAddress,
     change: Json<RoleChange>,
 ) -> ApiResult {
     let room = room(&shared, &jid)?;

@@ -2,10 +2,11 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use actix_web::web::{Data, Json, Path, Query, ReqData};
+use actix_web::web::{Data, Json, Query, ReqData};
 use futures_util::future::try_join_all;
-use jid::BareJid;
+use jid::{BareJid, Jid};
 use muster_actors::System;
+use muster_api::addresses::{GivenAddress, PathAddress};
 use muster_api::asking::{Address, inspect, request};
 use muster_api::caller::Caller;
 use muster_api::error::ApiError;
@@ -31,12 +32,14 @@ const SEARCHED_PAGES_MAX: usize = 10;
 #[serde(deny_unknown_fields)]
 pub(super) struct NewRoom {
     /// The address of the room.
-    jid: String,
+    #[schema(value_type = String)]
+    jid: GivenAddress,
     /// The name that clients show.
     #[serde(default)]
     name: String,
     /// The account that owns the room.
-    owner: Option<String>,
+    #[schema(value_type = Option<String>)]
+    owner: Option<GivenAddress>,
     /// `true`: everybody can find the room, also at other servers. `false`: no list has it.
     /// By default, only the users of its domain can find and enter it.
     public: Option<bool>,
@@ -111,28 +114,27 @@ struct Occupant {
     clients: u64,
 }
 
-/// The address of a room in a hosted conference service.
-pub fn room(shared: &Shared, jid: &str) -> Result<BareJid, ApiError> {
-    let room = BareJid::strict(jid)
-        .ok()
-        .filter(|room| room.node().is_some());
-    room.filter(|room| {
-        shared
-            .options()
-            .conference(room.domain().as_str())
-            .is_some()
-    })
-    .ok_or_else(|| {
-        let example = shared
-            .options()
-            .domains
-            .first()
-            .map(|it| it.conference.clone())
-            .unwrap_or_default();
-        ApiError::bad_request(format!(
-            "{jid:?} is not the address of a room, such as hall@{example}"
-        ))
-    })
+/// The address, if a room in a hosted conference service can have it.
+pub fn room(shared: &Shared, jid: &Jid) -> Result<BareJid, ApiError> {
+    let is_room = jid.is_bare()
+        && jid.node().is_some()
+        && jid.check_strict().is_ok()
+        && shared.options().conference(jid.domain().as_str()).is_some();
+    is_room
+        .then(|| jid.to_bare())
+        .ok_or_else(|| no_room(shared, jid.as_str()))
+}
+
+fn no_room(shared: &Shared, text: &str) -> ApiError {
+    let example = shared
+        .options()
+        .domains
+        .first()
+        .map(|it| it.conference.clone())
+        .unwrap_or_default();
+    ApiError::bad_request(format!(
+        "{text:?} is not the address of a room, such as hall@{example}"
+    ))
 }
 
 pub(super) async fn list(
@@ -244,7 +246,7 @@ async fn read_rooms(
 pub(super) async fn show(
     caller: ReqData<Caller>,
     shared: Data<Shared>,
-    jid: Path<String>,
+    PathAddress(jid): PathAddress,
 ) -> ApiResult<Room> {
     let room = room(&shared, &jid)?;
     let details = inspect::<InspectRoom>(&system(&shared)?, &room).await?;
@@ -286,13 +288,21 @@ pub(super) async fn create(
     shared: Data<Shared>,
     new: Json<NewRoom>,
 ) -> Created<Address> {
-    let room = room(&shared, &new.jid)?;
-    caller.authorize_new(room.as_str())?;
+    let jid = new
+        .jid
+        .parsed()
+        .map_err(|_| no_room(&shared, new.jid.as_str()))?;
+    let room = room(&shared, &jid)?;
+    caller.authorize_new(&room)?;
     new.site
         .as_deref()
         .map(|name| find_site(&shared.options(), name))
         .transpose()?;
-    let owner = new.owner.as_deref().map(BareJid::new).transpose();
+    let owner = new
+        .owner
+        .as_ref()
+        .map(GivenAddress::parsed_bare)
+        .transpose();
     let owner = owner
         .map_err(|error| ApiError::bad_request(format!("the owner is not an address: {error}")))?;
     for owner in owner.iter() {
@@ -307,12 +317,10 @@ pub(super) async fn create(
             new.members_only.map(|only| only.to_string()),
         );
     request(&shared, IqType::Set, &room, &payload).await?;
-    Ok(WithStatus(Address {
-        jid: room.to_string(),
-    }))
+    Ok(WithStatus(Address { jid: room }))
 }
 
-pub(super) async fn remove(shared: Data<Shared>, jid: Path<String>) -> ApiResult {
+pub(super) async fn remove(shared: Data<Shared>, PathAddress(jid): PathAddress) -> ApiResult {
     let room = room(&shared, &jid)?;
     let reason = el("reason", ns::MUC_OWNER).text_of("An administrator has removed this room.");
     let destroy = el("destroy", ns::MUC_OWNER).child(reason);

@@ -113,14 +113,14 @@ pub(super) async fn undo(
         Subject::Keys => return settings::edit(&caller, &shared, Edit::Undo(number)).await,
         Subject::Rules => failed = rules::revert(&shared, &caller, &mut draft).await?,
         Subject::Domain => {
-            caller.authorize(&name)?;
+            caller.authorize_name(&name)?;
             domains::authorize_change(&caller, &shared, &name, &earlier)?;
             let admins = earlier.get("admins");
             super::lockout::check_admins(&caller, &system(&shared)?, &name, admins).await?;
             domains::admin(&shared)?.revert(&name, &mut draft).await?;
         }
         Subject::Commands => {
-            caller.authorize(&name)?;
+            caller.authorize_name(&name)?;
             earlier.retain(|key, _| key == "admins");
             domains::authorize_change(&caller, &shared, &name, &earlier)?;
             muster_api::guards::require_active(

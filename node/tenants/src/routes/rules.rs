@@ -3,6 +3,7 @@
 use actix_web::web::{Data, Json, Query, ReqData};
 use jid::{BareJid, Jid};
 use muster_actors::System;
+use muster_api::addresses::GivenAddress;
 use muster_api::caller::Caller;
 use muster_api::error::{ApiError, malformed};
 use muster_api::rpc::query_all;
@@ -123,9 +124,11 @@ struct RuleCounter {
 #[derive(Deserialize, IntoParams)]
 pub(super) struct Question {
     /// The sender.
-    from: String,
+    #[param(value_type = String)]
+    from: GivenAddress,
     /// The receiver.
-    to: String,
+    #[param(value_type = String)]
+    to: GivenAddress,
     /// The text of the message.
     text: Option<String>,
     /// A stanza as XML, in place of the message.
@@ -327,7 +330,7 @@ pub(super) async fn explain(
     question: Query<Question>,
 ) -> ApiResult<RuleExplanation> {
     let system = system(&shared)?;
-    let parse = |text: &str| Jid::new(text).map_err(|error| malformed(&error));
+    let parse = |given: &GivenAddress| given.parsed().map_err(|error| malformed(&error));
     let from = parse(&question.from)?;
     let to = parse(&question.to)?;
     if !caller.may(Target::Cluster) && !caller.may(Target::Domain(from.domain().as_str())) {

@@ -385,9 +385,9 @@ fn a_user_cannot_overwrite_a_reset_that_came_after_the_check_of_the_password() {
     api.add(JULIET);
     let users = Users::of_node(&api.running.as_ref().unwrap().system().unwrap());
     actix_rt::System::new().block_on(async {
-        let juliet = users.existing(JULIET).await.unwrap();
+        let juliet = users.existing(&JULIET.parse().unwrap()).await.unwrap();
         let seen = users.host.exists(&juliet).await.unwrap().unwrap();
-        users.set_password(JULIET, NEW_PASSWORD).await.unwrap();
+        users.set_password(&juliet, NEW_PASSWORD).await.unwrap();
         let outcome =
             own_account::change_password(&users, &juliet, &seen, "the choice of a thief").await;
         assert_eq!(outcome, Err(AccountError::Busy));
