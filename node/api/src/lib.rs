@@ -51,9 +51,7 @@ pub use access::Access;
 pub use error::{ApiError, Refusal};
 use permission::Permission;
 
-/// The maximum size of a file of accounts, in bytes.
-pub const IMPORT_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// The maximum size of other requests, in bytes.
+/// The maximum size of a JSON request, in bytes.
 const JSON_BYTES_MAX: usize = 64 * 1024;
 
 /// The result of a handler.

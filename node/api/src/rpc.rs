@@ -17,8 +17,6 @@ use muster_tenant_state::domains::StoredDomains;
 pub struct AnsweringNode<S> {
     /// The actors.
     pub system: System,
-    /// The configuration at the start.
-    pub config: Arc<Config>,
     /// The certificates of the domains.
     pub certificates: Arc<Certificates>,
     /// The domains that were added at run time.
@@ -28,11 +26,15 @@ pub struct AnsweringNode<S> {
 }
 
 impl<S> AnsweringNode<S> {
+    /// The configuration at the start.
+    pub fn config(&self) -> &Config {
+        &self.domains.config
+    }
+
     /// The same node with the state of another subject.
     pub fn with<T>(&self, state: Arc<T>) -> AnsweringNode<T> {
         AnsweringNode {
             system: self.system.clone(),
-            config: self.config.clone(),
             certificates: self.certificates.clone(),
             domains: self.domains.clone(),
             state,

@@ -27,8 +27,8 @@ requests! {
     "top" READ: Top(minutes: usize, tenants: Option<Vec<muster_tenants::usage::Tenant>>) -> crate::top::NodeTop =
         |node| Ok(node.state.top.read(&node.system, &node.domains, minutes, tenants.as_deref()));
     "health" READ: Health -> health::NodeHealth =
-        |node| Ok(health::of_node(&node.system, &node.config, &node.certificates, &node.domains));
-    "settings": Settings -> crate::node_settings::NodeSettings = |node| Ok(crate::node_settings::of_node(&node.config));
+        |node| Ok(health::of_node(&node.system, node.config(), &node.certificates, &node.domains));
+    "settings": Settings -> crate::node_settings::NodeSettings = |node| Ok(crate::node_settings::of_node(node.config()));
     /// The files of the node for a support bundle.
     "support-bundle" READ: SupportBundlePart -> NodePart = |node| {
         Ok(NodePart::of_node(&NodeSources {
@@ -43,7 +43,7 @@ requests! {
     "clock": Clock -> f64 = |_| Ok(doctor::reading());
     /// The node downloads a file through its own listener.
     "download": Download(file: doctor::TestFile) -> doctor::Download =
-        |node| Ok(doctor::answer_download(&node.system, &node.config, &file).await);
+        |node| Ok(doctor::answer_download(&node.system, node.config(), &file).await);
     "longest-queues": LongestQueues -> Vec<QueuedMessages> =
         |node| Ok(node.state.queued_messages.read(&node.system).await);
     /// The number of online accounts, and a page of them.

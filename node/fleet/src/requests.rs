@@ -12,12 +12,12 @@ requests! {
 
     /// The node begins or ends its drain. The response does not wait for that.
     "drain": SetDraining(is_draining: bool) -> () = |node| {
-        actix_rt::spawn(set_draining(node.system.clone(), node.config.node.clone(), is_draining));
+        actix_rt::spawn(set_draining(node.system.clone(), node.config().node.clone(), is_draining));
         Ok(())
     };
     /// A step of a rotation of the credentials. It contains the new secrets.
     "rotation": Rotate(step: Rotation) -> () = |node| {
-        let done = rotation::execute(&node.system, &node.state, &node.config, step);
+        let done = rotation::execute(&node.system, &node.state, node.config(), step);
         done.map_err(|error| error.to_string())
     };
 }

@@ -99,7 +99,7 @@ pub(crate) async fn run(
     };
     let serve = async {
         wait_for_homes(&system, &mut command_receiver).await?;
-        let _answering = node.answer_requests(&system, &config);
+        let _answering = node.answer_requests(&system);
         for (_, _, listener) in clients.0.iter() {
             system.add_listener(listener.clone());
         }

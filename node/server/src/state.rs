@@ -62,10 +62,9 @@ impl NodeState {
     }
 
     /// Answers the requests of other nodes on this thread, until the result is dropped.
-    pub fn answer_requests(&self, system: &System, config: &Config) -> Vec<Arc<dyn Any>> {
+    pub fn answer_requests(&self, system: &System) -> Vec<Arc<dyn Any>> {
         let node = AnsweringNode {
             system: system.clone(),
-            config: Arc::new(config.clone()),
             certificates: self.shared.certificates.clone(),
             domains: self.shared.stored_domains.clone(),
             state: Arc::new(()),

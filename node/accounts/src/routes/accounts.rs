@@ -19,7 +19,7 @@ use muster_api::paging::{Cursor, DomainFilter, read_page};
 use muster_api::placement::{find_site, named_site};
 use muster_api::site_calls::{Call, own_name};
 use muster_api::state::Shared;
-use muster_api::{ApiResult, Created, Done, IMPORT_BYTES_MAX, WithStatus};
+use muster_api::{ApiResult, Created, Done, WithStatus};
 use muster_features::admin::adhoc::inspection::{ClientDetails, InspectAccount};
 use muster_proto::accounts::AccountQuery::List;
 use muster_proto::accounts::{Loss, Selection};
@@ -43,6 +43,8 @@ use crate::users::{self, ImportList, UserError, Users};
 const LINES_PER_CALL: usize = 500;
 /// The number of accounts whose rights an import checks before other requests get their turn.
 const CHECKS_PER_TURN: usize = 1_000;
+/// The maximum size of a file of accounts, in bytes.
+const IMPORT_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// The size of a file of accounts from a domain's administrator, in bytes and in lines.
 const TENANT_IMPORT_BYTES_MAX: usize = 1024 * 1024;
 const TENANT_IMPORT_LINES_MAX: usize = 10_000;

@@ -58,7 +58,7 @@ pub struct StoredDomains {
     /// `None`: nothing was read yet. The lock keeps an older read from overwriting a newer one.
     position: tokio::sync::Mutex<Option<Position>>,
     /// Held during a change, so that this node competes only once for the lock in the store.
-    turn: FairSemaphore,
+    changing: FairSemaphore,
     /// Set when the actors run.
     system: OnceLock<System>,
     known: Mutex<Known>,
@@ -241,7 +241,7 @@ impl StoredDomains {
             key: SealingKey::new(&config.options, "domains"),
             store: OnceLock::new(),
             position: Default::default(),
-            turn: FairSemaphore::new(1, 1),
+            changing: FairSemaphore::new(1, 1),
             system: OnceLock::new(),
             known: Mutex::default(),
         }
@@ -426,7 +426,7 @@ impl StoredDomains {
             );
             return Err(AccountError::Site(why).into());
         }
-        let _turn = self.turn.acquire(name.into()).await;
+        let _guard = self.changing.acquire(name.into()).await;
         let write = async |condition| {
             let position = self.read_changes().await.map_err(AccountError::from)?;
             let old = self.record(name);
