@@ -8,9 +8,9 @@ use muster_base::audit_log::{record_change, record_command};
 use muster_config::addresses;
 use muster_messages::archives::{ArchiveError, ArchiveSize, Archives};
 use muster_proto::{archive, datetime, uri};
-use serde_json::{Value, json};
 
 use super::remote::Remote;
+use super::results::{Archive, ArchiveList};
 use super::{ConfigFile, Failure, output, to_failure, user};
 
 #[derive(Subcommand)]
@@ -57,8 +57,8 @@ pub(super) fn run(command: Command) -> Result<(), Failure> {
             file,
         } => {
             let sizes = with_archives(&file, async |archives| archives.all().await)?;
-            let all: Value = sizes.iter().map(to_json).collect();
-            output::print(&json!({ "archives": all }), || print_sizes(&sizes));
+            let archives = sizes.iter().map(Archive::from).collect();
+            output::print(&ArchiveList { archives }, || print_sizes(&sizes));
         }
         Command::Size {
             address: Some(address),
@@ -67,7 +67,7 @@ pub(super) fn run(command: Command) -> Result<(), Failure> {
             let size = with_archives(&file, async |archives| {
                 archives.size(&normal(&address, &archives)?).await
             })?;
-            output::print(&to_json(&size), || print_size(&size));
+            output::print(&Archive::from(&size), || print_size(&size));
         }
         Command::Export {
             address,
@@ -127,17 +127,6 @@ pub(super) fn run(command: Command) -> Result<(), Failure> {
         }
     }
     Ok(())
-}
-
-fn to_json(
-    ArchiveSize {
-        address,
-        stored,
-        removed,
-        ..
-    }: &ArchiveSize,
-) -> Value {
-    json!({ "address": address, "messages": stored.entries, "bytes": stored.bytes, "removed": removed })
 }
 
 fn print_sizes(sizes: &[ArchiveSize]) {

@@ -25,6 +25,7 @@ use super::import::parse_address;
 use super::owner::{as_owner, drop_privileges};
 use super::paced_output::paced;
 use super::progress::{CountedFile, Progress};
+use super::results::BackupContent;
 use super::user::record_change;
 use super::{ConfigFile, Failure, block_on, output, restore_selection, to_failure};
 
@@ -562,11 +563,18 @@ fn print_json(
         ..
     }: &Summary,
 ) {
-    output::json(&serde_json::json!({
-        "created": header.created, "version": header.program, "source": header.store, "domains": header.domains,
-        "records": records, "files": files, "file_bytes": file_bytes, "has_secret": secret.is_some(),
-        "left_out": left_out, "checksum": HEXLOWER.encode(checksum),
-    }));
+    output::json(&BackupContent {
+        created: &header.created,
+        version: &header.program,
+        source: &header.store,
+        domains: &header.domains,
+        records,
+        files: *files,
+        file_bytes: *file_bytes,
+        has_secret: secret.is_some(),
+        left_out,
+        checksum: HEXLOWER.encode(checksum),
+    });
 }
 
 /// The content of a backup as lines. `is_detailed` adds a line for each collection.

@@ -7,7 +7,6 @@ use muster_acme::routes::certificates::{AcceptedRenewal, CertificateList, Renewa
 use muster_certificates::description::DomainCertificate;
 use muster_proto::datetime::stamp;
 use muster_proto::machine::Timestamp;
-use serde_json::json;
 
 use super::remote::Remote;
 use super::{ConfigFile, Failure, output, to_failure};
@@ -37,7 +36,7 @@ pub(super) enum Command {
 pub(super) fn run(command: Command) -> Result<(), Failure> {
     match command {
         Command::List(file) => {
-            print(&list(&Remote::must_find(&file)?)?);
+            print(list(&Remote::must_find(&file)?)?);
             Ok(())
         }
         Command::Renew {
@@ -66,8 +65,9 @@ fn renew(node: &Remote, domain: Option<String>, force: bool) -> Result<(), Failu
             .iter()
             .all(|certificate| certificate.handled_request == accepted.request)
         {
-            print(&certificates);
-            return if certificates.iter().any(|certificate| certificate.failing) {
+            let has_failed = certificates.iter().any(|certificate| certificate.failing);
+            print(certificates);
+            return if has_failed {
                 Err(to_failure(
                     "the renewal has failed; `muster doctor` checks DNS and port 80",
                 ))
@@ -82,10 +82,9 @@ fn renew(node: &Remote, domain: Option<String>, force: bool) -> Result<(), Failu
     ))
 }
 
-fn print(all: &[DomainCertificate]) {
-    output::print(&json!({ "certificates": all }), || {
-        all.iter().for_each(show)
-    });
+fn print(certificates: Vec<DomainCertificate>) {
+    let list = CertificateList { certificates };
+    output::print(&list, || list.certificates.iter().for_each(show));
 }
 
 fn show(certificate: &DomainCertificate) {

@@ -10,11 +10,12 @@ use muster_diagnosis::routes::cluster::{Cluster, ClusterTraffic};
 use muster_fleet::cluster_setup;
 use muster_fleet::rotation::{RotationOptions, RotationResult, SecretChange};
 use muster_proto::uri;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::first_node::{self, LinkOptions};
 use super::progress::{Amount, Progress};
 use super::remote::{Remote, parse};
+use super::results::RecoveredCluster;
 use super::serve::is_store_missing;
 use super::user::change_store;
 use super::{ConfigFile, Failure, cluster_status, output, to_failure};
@@ -258,7 +259,9 @@ fn recover(file: &ConfigFile, is_copy: bool) -> Result<(), Failure> {
                 .map_err(to_failure)
         },
     )?;
-    output::json(&json!({ "removed_nodes": removed }));
+    output::json(&RecoveredCluster {
+        removed_nodes: &removed,
+    });
     for node in removed {
         say!("{node} was removed from the cluster");
     }

@@ -19,6 +19,7 @@ use serde_json::{Map, Value, json};
 use super::arguments::number;
 use super::progress::{self, Amount, Progress};
 use super::remote::{Remote, Response, parse};
+use super::results::AddedDomains;
 use super::user::change_users;
 use super::{ConfigFile, Failure, output, to_failure};
 
@@ -237,7 +238,7 @@ fn add(names: &[&str], settings: &Settings) -> Result<(), Failure> {
         }
     }
     if names.len() > 1 {
-        output::json(&json!({ "added": names }));
+        output::json(&AddedDomains { added: names });
     }
     Ok(())
 }

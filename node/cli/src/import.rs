@@ -28,11 +28,11 @@ use muster_proto::site::table::SITES;
 use muster_proto::site::{SiteId, SiteTable};
 use muster_proto::store::{CLUSTER, Select, Store};
 use muster_transfer::backup::files::FileStore;
-use serde_json::json;
 use tokio::sync::mpsc::{self, Receiver};
 
 use super::owner::drop_privileges;
 use super::progress::{self, Amount, Progress};
+use super::results::{CancelledImport, Mechanism, MechanismList};
 use super::serve::is_store_missing;
 use super::user::{change_store, open_store, record_change, with_users};
 use super::{ConfigFile, EXIT_CONFIG, EXIT_UNAVAILABLE, Failure, block_on, output, to_failure};
@@ -253,7 +253,7 @@ fn cancel(config: &Config, domain: &BareJid) -> Result<(), Failure> {
         async |storage| Ok(muster_import_writer::cancel(&server, storage, domain.as_str()).await?),
     )?;
 
-    output::json(&json!({ "erased": erased, "kept": kept }));
+    output::json(&CancelledImport { erased, kept });
     say!(
         "The work on {domain} is cancelled. {erased} new addresses are erased, and {kept} others are in service again."
     );
@@ -493,10 +493,15 @@ pub(super) fn mechanisms(options: &Mechanisms) -> Result<(), Failure> {
             mechanisms::name(hash),
             totals.accounts
         );
-        all.push(
-            json!({ "name": mechanisms::name(hash), "offered": is_offered, "with_keys": count }),
-        );
+        all.push(Mechanism {
+            name: mechanisms::name(hash),
+            offered: is_offered,
+            with_keys: count,
+        });
     }
-    output::json(&json!({ "accounts": totals.accounts, "mechanisms": all }));
+    output::json(&MechanismList {
+        accounts: totals.accounts,
+        mechanisms: all,
+    });
     Ok(())
 }

@@ -46,6 +46,7 @@ mod password;
 mod progress;
 mod remote;
 mod restore_selection;
+mod results;
 mod room;
 mod rules;
 pub mod serve;
@@ -243,9 +244,7 @@ fn dispatch(matches: &ArgMatches) -> Result<(), Failure> {
         Command::Generate(command) => generate::run(command),
         Command::Version => {
             let version = env!("CARGO_PKG_VERSION");
-            output::print(&serde_json::json!({ "version": version }), || {
-                say!("muster {version}")
-            });
+            output::print(&results::Version { version }, || say!("muster {version}"));
             Ok(())
         }
     }

@@ -4,6 +4,7 @@ use std::io::{self, IsTerminal, Write};
 use std::sync::OnceLock;
 
 use clap::Args;
+use muster_api::Done;
 use muster_base::escape;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -69,7 +70,7 @@ pub(super) fn json(result: &impl Serialize) {
 
 /// Prints a line about a change that has no result. JSON has an empty object, as in the API.
 pub(super) fn done(line: &str) {
-    print(&json!({}), || say!("{line}"));
+    print(&Done {}, || say!("{line}"));
 }
 
 /// Asks a user at a terminal, and fails unless the user agrees. Scripts are not asked.

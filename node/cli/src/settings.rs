@@ -20,6 +20,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::remote::{Remote, Response};
+use super::results::{ShownSetting, ShownSettings};
 use super::serve::is_store_missing;
 use super::user::{record_change, with_store};
 use super::{ConfigFile, Failure, output, to_failure};
@@ -404,11 +405,18 @@ fn show(config: &Config, prefix: Option<&str>, all: bool) -> Result<(), Failure>
     if rows.is_empty() {
         return Err(to_failure(format!("no key begins with {start}")));
     }
-    let settings = rows.iter().map(
-        |(key, value, owner, source)| json!({ "key": key, "value": value, "owner": owner, "source": source }),
-    );
+    let settings = rows.iter().map(|(key, value, owner, source)| ShownSetting {
+        key,
+        value,
+        owner,
+        source,
+    });
     output::print(
-        &json!({ "revision": list.revision, "settings": Vec::from_iter(settings), "notes": list.notes }),
+        &ShownSettings {
+            revision: list.revision,
+            settings: settings.collect(),
+            notes: &list.notes,
+        },
         || {
             let cells = rows.iter().map(|(key, value, owner, source)| {
                 [key, *owner, source, &value.to_string()].map(str::to_owned)

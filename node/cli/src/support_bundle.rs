@@ -10,11 +10,11 @@ use data_encoding::BASE64;
 use muster_config::Config;
 use muster_diagnosis::support_bundle::{self, SupportBundle};
 use muster_proto::{datetime, uri};
-use serde_json::json;
 
 use super::backup::write_atomically;
 use super::owner::as_owner;
 use super::remote::{Remote, invalid_response};
+use super::results::SavedBundle;
 use super::{ConfigFile, EXIT_USAGE, Failure, output, to_failure};
 
 /// The timeout of the request to the node. The node itself waits up to ten seconds for other nodes.
@@ -82,7 +82,11 @@ pub(super) fn run(options: &Collect) -> Result<(), Failure> {
 
     if let Some(path) = destination {
         write_atomically(&path, |file| file.write_all(&archive).map_err(to_failure))?;
-        let result = json!({ "file": path.to_string_lossy(), "nodes": nodes, "missing": missing });
+        let result = SavedBundle {
+            file: path.to_string_lossy(),
+            nodes: &nodes,
+            missing: &missing,
+        };
         output::print(&result, || {
             say!("{} has the files of {}.", path.display(), nodes.join(", "))
         });

@@ -15,6 +15,7 @@ use muster_accounts::users::{self, ImportList, UserError, Users, parse_address};
 use muster_actors::AccountService;
 use muster_actors::storage::restore_marker::RestoreMarker;
 use muster_actors::storage::{self, Storage};
+use muster_api::Done;
 use muster_api::asking::Address;
 use muster_base::audit_log;
 use muster_config::{Config, addresses};
@@ -25,6 +26,7 @@ use serde_json::{Value, json};
 use super::password::PasswordSource;
 use super::progress::{self, Amount, Progress};
 use super::remote::{Remote, Response};
+use super::results::{StoredAccount, StoredAccounts};
 use super::{ConfigFile, EXIT_UNAVAILABLE, Failure, output, to_failure};
 
 #[derive(Subcommand)]
@@ -141,7 +143,8 @@ fn add(config: &Config, account: &NewAccount) -> Result<(), Failure> {
         (None, None) => return Err(to_failure("--source needs a running node")),
         (None, _) => return Err(to_failure("--site needs a running node")),
     };
-    output::print(&json!({ "jid": jid }), || say!("{jid}: added"));
+    let added = Address { jid };
+    output::print(&added, || say!("{}: added", added.jid));
     Ok(())
 }
 
@@ -155,7 +158,7 @@ pub(super) fn remove(config: &Config, input: &Value) -> Result<Value, Failure> {
             "{account} was removed, but not its saved logins: {error}"
         ))
     })?;
-    Ok(json!({}))
+    Ok(json!(Done {}))
 }
 
 pub(super) fn set_password(config: &Config, input: &Value) -> Result<Value, Failure> {
@@ -169,7 +172,7 @@ pub(super) fn set_password(config: &Config, input: &Value) -> Result<Value, Fail
     change_users(config, "user password", &[jid.as_str()], async |users| {
         users.set_password(&parse_address(&jid)?, &password).await
     })
-    .map(|_| json!({}))
+    .map(|_| json!(Done {}))
 }
 
 pub(super) fn reset_link(config: &Config, input: &Value) -> Result<Value, Failure> {
@@ -213,7 +216,8 @@ pub(super) fn list(config: &Config, input: &Value) -> Result<Value, Failure> {
         return Err(to_failure(format!("--{option} needs a running node")));
     }
     let all = with_users(config, async |users| users.list().await)?;
-    Ok(json!({ "accounts": Value::from_iter(all.iter().map(|jid| json!({ "jid": jid }))) }))
+    let accounts = all.into_iter().map(|jid| StoredAccount { jid }).collect();
+    Ok(json!(StoredAccounts { accounts }))
 }
 
 fn import(config: &Config, file: &Path, replace: bool) -> Result<(), Failure> {
@@ -232,7 +236,7 @@ fn import(config: &Config, file: &Path, replace: bool) -> Result<(), Failure> {
             let _progress = Progress::polling("importing", move || existing_accounts(&observer));
             match node.post_text(&format!("/accounts/import?replace={replace}"), &text)? {
                 Response::Error(400, why) => return Err(refused(why)),
-                answer => answer.read::<ImportResult>()?.added as u64,
+                answer => answer.read::<ImportResult>()?.added,
             }
         }
         None => with_users(config, async |users| {
@@ -240,7 +244,7 @@ fn import(config: &Config, file: &Path, replace: bool) -> Result<(), Failure> {
         })?
         .map_err(|error| refused(error.to_string()))?,
     };
-    output::print(&json!({ "added": count }), || {
+    output::print(&ImportResult { added: count }, || {
         say!("{count} account{}", if count == 1 { "" } else { "s" })
     });
     Ok(())
@@ -263,7 +267,7 @@ async fn import_directly(
     users: &Users,
     text: String,
     replace: bool,
-) -> Result<Result<u64, UserError>, UserError> {
+) -> Result<Result<usize, UserError>, UserError> {
     let audit = async |subjects: &[&str]| {
         audit_log::record_change(config, &users.host, "user import", subjects).await
     };
@@ -279,11 +283,11 @@ async fn import_directly(
         return Ok(Err(refusal));
     }
 
-    let count = list.iter().len() as u64;
+    let count = list.iter().len();
     let announced = Cell::new(0);
     let announce = async |jids: &[BareJid]| {
         let done = announced.replace(announced.get() + jids.len() as u64);
-        let (total, unit) = (count, "accounts");
+        let (total, unit) = (count as u64, "accounts");
         progress::set("importing", Amount::Count { done, total, unit });
         audit(&Vec::from_iter(jids.iter().map(|it| it.as_str()))).await
     };

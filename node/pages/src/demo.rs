@@ -12,7 +12,7 @@ use muster_api::state::Shared;
 use muster_demo::network;
 use muster_demo::processes::{ACCOUNTS_FILE, DEMO_USERS};
 use muster_http::listener::{self, HttpListener};
-use serde_json::json;
+use serde::Serialize;
 
 /// The directory of the development cluster, if this node belongs to one and the request comes
 /// from this machine.
@@ -49,6 +49,12 @@ fn is_from_own_page(request: &HttpRequest) -> bool {
     origin.is_some() && origin == listener::host(request.head())
 }
 
+#[derive(Serialize)]
+struct DemoLogin {
+    jid: String,
+    password: String,
+}
+
 /// Answers with the address and the password of a user of the demonstration.
 pub(super) async fn credentials(
     request: HttpRequest,
@@ -69,7 +75,7 @@ pub(super) async fn credentials(
     };
     HttpResponse::Ok()
         .insert_header((CACHE_CONTROL, "no-store"))
-        .json(json!({ "jid": jid, "password": password }))
+        .json(DemoLogin { jid, password })
 }
 
 #[cfg(test)]

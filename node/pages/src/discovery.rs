@@ -6,10 +6,23 @@ use actix_web::{HttpRequest, HttpResponse};
 use muster_config::Service;
 use muster_http::listener::{self, HttpListener};
 use muster_http::{bosh, websocket};
+use serde::Serialize;
 use serde_json::json;
 
-/// The ways to connect: the relation of each link, and its address.
-fn links(request: &HttpRequest, listener: &HttpListener) -> Vec<(&'static str, String)> {
+/// The document with the links as JSON.
+#[derive(Serialize)]
+struct Descriptor {
+    links: Vec<Link>,
+}
+
+/// A way to connect.
+#[derive(Serialize)]
+struct Link {
+    rel: &'static str,
+    href: String,
+}
+
+fn links(request: &HttpRequest, listener: &HttpListener) -> Vec<Link> {
     let Some(host) = listener::host(request.head()) else {
         return vec![];
     };
@@ -23,16 +36,16 @@ fn links(request: &HttpRequest, listener: &HttpListener) -> Vec<(&'static str, S
     };
     let mut links = vec![];
     if listener.serves(Service::Websocket) {
-        links.push((
-            "urn:xmpp:alt-connections:websocket",
-            format!("ws{secure}://{host}{}", websocket::PATH),
-        ));
+        links.push(Link {
+            rel: "urn:xmpp:alt-connections:websocket",
+            href: format!("ws{secure}://{host}{}", websocket::PATH),
+        });
     }
     if listener.serves(Service::Bosh) {
-        links.push((
-            "urn:xmpp:alt-connections:xbosh",
-            format!("http{secure}://{host}{}", bosh::PATH),
-        ));
+        links.push(Link {
+            rel: "urn:xmpp:alt-connections:xbosh",
+            href: format!("http{secure}://{host}{}", bosh::PATH),
+        });
     }
     links
 }
@@ -43,7 +56,7 @@ pub(super) async fn xrd(request: HttpRequest, listener: Data<HttpListener>) -> H
     // The host was compared with the names of this server, so it needs no escaping.
     let links = links
         .iter()
-        .map(|(relation, address)| format!("  <Link rel=\"{relation}\" href=\"{address}\"/>\n"));
+        .map(|Link { rel, href }| format!("  <Link rel=\"{rel}\" href=\"{href}\"/>\n"));
     let links: String = links.collect();
     answer(
         "application/xrd+xml",
@@ -57,11 +70,7 @@ pub(super) async fn xrd(request: HttpRequest, listener: Data<HttpListener>) -> H
 /// The links as JSON (JRD).
 pub(super) async fn jrd(request: HttpRequest, listener: Data<HttpListener>) -> HttpResponse {
     let links = links(&request, &listener);
-    let links: Vec<_> = links
-        .iter()
-        .map(|(relation, address)| json!({ "rel": relation, "href": address }))
-        .collect();
-    answer("application/json", json!({ "links": links }).to_string())
+    answer("application/json", json!(Descriptor { links }).to_string())
 }
 
 /// A response that any origin may read, because web clients on other sites can serve

@@ -11,7 +11,6 @@ use muster_ldap::{Diagnosis, Directory, Settings, Step};
 use muster_proto::sasl::Source;
 use muster_proto::uri;
 use serde::Serialize;
-use serde_json::json;
 
 use crate::password::PasswordSource;
 use crate::remote::{Remote, Response, parse};
@@ -60,7 +59,7 @@ pub(super) fn run(test: &LoginTest) -> Result<(), Failure> {
         ));
     }
     steps.extend(show(address.as_str(), [account(node.as_ref(), &address)]));
-    output::json(&json!({ "steps": steps }));
+    output::json(&ShownSteps { steps: &steps });
     if password.is_none() {
         say!("No password was checked. Add --password to enter one.");
     }
@@ -77,6 +76,12 @@ struct ShownStep {
     step: &'static str,
     ok: bool,
     text: String,
+}
+
+/// The result for `--json`.
+#[derive(Serialize)]
+struct ShownSteps<'a> {
+    steps: &'a [ShownStep],
 }
 
 /// Prints steps, and returns them for `--json`.

@@ -10,7 +10,6 @@ use muster_directory::routes::directories::{
 use muster_directory::status::DirectoryStatus;
 use muster_proto::datetime::stamp;
 use muster_proto::machine::Timestamp;
-use serde_json::json;
 
 use crate::remote::{Remote, Response};
 use crate::{ConfigFile, Failure, output, to_failure};
@@ -62,7 +61,7 @@ pub(super) fn status(domains: &Domains) -> Result<(), Failure> {
     if let [only] = all.as_mut_slice() {
         *only = node.get(&path(&only.domain))?.read()?;
     }
-    conclude(&all)
+    conclude(all)
 }
 
 pub(super) fn synchronise(domains: &Domains, is_full: bool) -> Result<(), Failure> {
@@ -70,7 +69,7 @@ pub(super) fn synchronise(domains: &Domains, is_full: bool) -> Result<(), Failur
     let results = all
         .iter()
         .map(|status| run_pass(&node, &status.domain, is_full));
-    conclude(&results.collect::<Result<Vec<_>, _>>()?)
+    conclude(results.collect::<Result<Vec<_>, _>>()?)
 }
 
 pub(super) fn confirm(domains: &Domains, id: Option<u32>) -> Result<(), Failure> {
@@ -97,7 +96,7 @@ pub(super) fn confirm(domains: &Domains, id: Option<u32>) -> Result<(), Failure>
     )?
     .into_result()?;
     say!("Confirmed for {domain}: {hold}. Their data stays.");
-    conclude(&[run_pass(&node, domain, false)?])
+    conclude(vec![run_pass(&node, domain, false)?])
 }
 
 /// Requests a pass and waits for its end. The request is repeated if another node takes over.
@@ -131,8 +130,10 @@ fn run_pass(node: &Remote, domain: &str, is_full: bool) -> Result<DirectoryStatu
 }
 
 /// Prints the states. Fails if any needs an administrator.
-fn conclude(all: &[DirectoryStatus]) -> Result<(), Failure> {
-    output::print(&json!({ "directories": all }), || all.iter().for_each(show));
+fn conclude(directories: Vec<DirectoryStatus>) -> Result<(), Failure> {
+    let list = DirectoryList { directories };
+    let all = &list.directories;
+    output::print(&list, || all.iter().for_each(show));
     if all.iter().any(|status| status.report.hold.is_some()) {
         return Err(to_failure(
             "a mass removal waits; repair the directory, or run `muster directory confirm`",

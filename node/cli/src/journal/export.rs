@@ -5,8 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use clap::Args;
 use muster_config::{addresses, dates};
+use serde::Serialize;
 use serde_json::{Value, json};
 
+use super::texts::Text;
 use super::{Input, Journal, page, records, require_intact, stamp, texts};
 use crate::{Failure, output};
 
@@ -38,6 +40,20 @@ pub(crate) struct Export {
     /// Print a page for a browser, in place of JSON
     #[arg(long)]
     html: bool,
+}
+
+/// The result of an export. The records stay JSON, because their hashes cover all their members.
+#[derive(Serialize)]
+pub(super) struct UserRecords<'a> {
+    pub(super) journal: &'a str,
+    pub(super) user: &'a str,
+    pub(super) start: String,
+    pub(super) end: String,
+    pub(super) problems: &'a [String],
+    pub(super) omissions: &'a [&'a str],
+    pub(super) records: Vec<&'a Value>,
+    /// The texts of each record, by its hash.
+    texts: BTreeMap<&'a str, Vec<Text>>,
 }
 
 fn text<'a>(record: &'a Value, name: &str) -> &'a str {
@@ -106,26 +122,28 @@ impl Export {
             is_in_period(record) && (names_user(record, user) || !clients.is_empty())
         });
         records.sort_by_key(|record| record["at"].as_u64());
-        let start = stamp(start);
-        let end = stamp(end);
-        let problems = &report.problems;
-        // The texts stay outside the records, whose hashes cover all their members.
         let texts = BTreeMap::from_iter(
             records
                 .iter()
-                .map(|it| (text(it, "hash"), texts::of_record(it))),
+                .map(|&it| (text(it, "hash"), texts::of_record(it))),
         );
-        let all = json!({
-            "journal": name, "user": user, "start": start, "end": end, "problems": problems,
-            "omissions": OMISSIONS, "records": records, "texts": texts,
-        });
+        let all = UserRecords {
+            journal: name,
+            user,
+            start: stamp(start),
+            end: stamp(end),
+            problems: &report.problems,
+            omissions: &OMISSIONS,
+            records,
+            texts,
+        };
         output::print(&all, || {
             say!(
                 "{}",
                 if self.html {
                     page::render(&all).into_string()
                 } else {
-                    format!("{all:#}")
+                    format!("{:#}", json!(all))
                 }
             )
         });

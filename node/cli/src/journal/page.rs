@@ -3,6 +3,7 @@
 use maud::{DOCTYPE, Html, html};
 use serde_json::Value;
 
+use super::export::UserRecords;
 use super::stamp;
 use super::texts::{self, Text};
 
@@ -13,11 +14,15 @@ const STYLE: Html = Html::from_already_escaped_const(
      white-space:pre-wrap;overflow-wrap:anywhere}",
 );
 
-/// The page for the JSON of an export.
-pub(super) fn render(export: &Value) -> Html {
-    let [journal, user, start, end] =
-        ["journal", "user", "start", "end"].map(|name| members(export, &[name]));
-    let list = |name: &str| export[name].as_array().into_iter().flatten();
+/// The page of an export.
+pub(super) fn render(export: &UserRecords<'_>) -> Html {
+    let UserRecords {
+        journal,
+        user,
+        start,
+        end,
+        ..
+    } = export;
 
     html! {
         (DOCTYPE)
@@ -32,12 +37,12 @@ pub(super) fn render(export: &Value) -> Html {
             body {
                 h1 { (user) }
                 p { "The records of the journal " (journal) " from " (start) " to " (end) "." }
-                @for problem in list("problems").filter_map(Value::as_str) {
+                @for problem in export.problems {
                     p { strong { "Not verified: " (problem) } }
                 }
                 h2 { "What this export cannot contain" }
                 ul {
-                    @for omission in list("omissions").filter_map(Value::as_str) {
+                    @for omission in export.omissions {
                         li { (omission) }
                     }
                 }
@@ -48,7 +53,7 @@ pub(super) fn render(export: &Value) -> Html {
                             th { (heading) }
                         }
                     }
-                    @for record in list("records") { (row(record)) }
+                    @for record in &export.records { (row(record)) }
                 }
             }
         }

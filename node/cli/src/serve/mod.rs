@@ -97,9 +97,10 @@ pub(super) fn check(file: &ConfigFile) -> Result<(), Failure> {
     }
     checked?;
     check_machine(&config)?;
-    super::output::print(&serde_json::json!({ "warnings": warnings }), || {
-        say!("{}: no errors", file.config.display())
-    });
+    let result = super::results::CheckedConfig {
+        warnings: &warnings,
+    };
+    super::output::print(&result, || say!("{}: no errors", file.config.display()));
     Ok(())
 }
 

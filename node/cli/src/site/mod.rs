@@ -11,9 +11,10 @@ use std::path::{Path, PathBuf};
 use clap::Subcommand;
 use muster_base::setup;
 use muster_fleet::sites;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::cluster::prepare_recovery;
+use super::results::RecoveredSite;
 use super::user::change_store;
 use super::{ConfigFile, Failure, output, to_failure};
 pub(super) use status::print_status;
@@ -97,9 +98,11 @@ fn recover(file: &ConfigFile, addresses: &[String], is_forced: bool) -> Result<(
                 .map_err(to_failure)
         },
     )?;
-    output::json(
-        &json!({ "site": site.name, "generation": site.generation, "removed_nodes": removed }),
-    );
+    output::json(&RecoveredSite {
+        site: &site.name,
+        generation: site.generation,
+        removed_nodes: &removed,
+    });
     for node in removed {
         say!("{node} was removed from the cluster");
     }

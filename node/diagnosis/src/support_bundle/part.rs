@@ -2,6 +2,7 @@
 //! no store and no lease.
 
 use std::collections::BTreeMap;
+use std::num::NonZero;
 
 use muster_actors::System;
 use muster_actors::tasks::{TaskStatus, Tasks};
@@ -49,6 +50,16 @@ pub struct NodePart {
     pub(super) missing: Vec<MissingPart>,
 }
 
+/// The program and the machine of a node.
+#[derive(Serialize)]
+struct Versions<'a> {
+    muster: &'a str,
+    openssl: &'a str,
+    kernel: Option<&'a str>,
+    architecture: &'a str,
+    cpus: Option<NonZero<usize>>,
+}
+
 impl NodePart {
     /// The files of a running node.
     pub(crate) fn of_node(sources: &NodeSources<'_>) -> Self {
@@ -92,13 +103,13 @@ impl NodePart {
         };
 
         let kernel = std::fs::read_to_string("/proc/sys/kernel/osrelease").ok();
-        let versions = json!({
-            "muster": env!("CARGO_PKG_VERSION"),
-            "openssl": openssl::version::version(),
-            "kernel": kernel.as_deref().map(str::trim),
-            "architecture": std::env::consts::ARCH,
-            "cpus": std::thread::available_parallelism().ok(),
-        });
+        let versions = Versions {
+            muster: env!("CARGO_PKG_VERSION"),
+            openssl: openssl::version::version(),
+            kernel: kernel.as_deref().map(str::trim),
+            architecture: std::env::consts::ARCH,
+            cpus: std::thread::available_parallelism().ok(),
+        };
         part.add_json("versions.json", &versions);
         part.add("settings.txt", settings::text(config, stored));
 

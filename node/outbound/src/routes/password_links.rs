@@ -49,6 +49,18 @@ pub(super) struct SentPasswordLink {
     expires: String,
 }
 
+/// The event that gives a link to a webhook.
+#[derive(Serialize)]
+struct LinkEvent<'a> {
+    event: EventKind,
+    address: &'a BareJid,
+    /// In milliseconds since 1970.
+    at: u64,
+    url: &'a str,
+    expires: &'a str,
+    requester: &'a str,
+}
+
 /// The webhooks that get the password links of this account.
 fn webhooks_for(shared: &Shared, account: &BareJid) -> Vec<Webhook> {
     let config = shared.settings.config();
@@ -97,13 +109,13 @@ pub(super) async fn send(
     let token = caller.issuing_token();
     let pending =
         password_links::create_for(Recipient::Webhook, &users, &found, issuer, token).await?;
-    let event = json!({
-        "event": EventKind::PasswordLink,
-        "address": account.as_str(),
-        "at": muster_actors::now().0,
-        "url": pending.link.url,
-        "expires": pending.link.expires,
-        "requester": caller.name(),
+    let event = json!(LinkEvent {
+        event: EventKind::PasswordLink,
+        address: account,
+        at: muster_actors::now().0,
+        url: &pending.link.url,
+        expires: &pending.link.expires,
+        requester: caller.name()
     });
 
     let outcomes = join_all(

@@ -54,6 +54,19 @@ pub(super) struct NewWebhook {
     secret: Option<String>,
 }
 
+/// The settings of a new webhook. An omitted key has its default.
+#[derive(Serialize)]
+struct WebhookKeys<'a> {
+    url: String,
+    events: Vec<String>,
+    addresses: Vec<String>,
+    secret: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    batch_max: Option<u64>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    journal: bool,
+}
+
 #[derive(Serialize, ToSchema)]
 pub(super) struct AddedWebhook {
     /// The name of the webhook.
@@ -122,14 +135,14 @@ pub(super) async fn add(
     } = new.into_inner();
     let secret =
         secret.unwrap_or_else(|| format!("whsec_{}", BASE64.encode(&rand::random::<[u8; 32]>())));
-    let mut keys =
-        json!({ "url": url, "events": events, "addresses": addresses, "secret": secret });
-    if let Some(batch_max) = batch_max {
-        keys["batch_max"] = batch_max.into();
-    }
-    if journal {
-        keys["journal"] = true.into();
-    }
+    let keys = json!(WebhookKeys {
+        url,
+        events,
+        addresses,
+        secret: &secret,
+        batch_max,
+        journal
+    });
     let failed = edit(
         &caller,
         &shared,
