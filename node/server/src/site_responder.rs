@@ -10,18 +10,21 @@ use actix_web::dev::{AppConfig, ServiceResponse};
 use actix_web::web::Data;
 use actix_web::{App, Error, HttpMessage, HttpResponse};
 use muster_actors::{System, now};
+use muster_api::ApiError;
 use muster_api::forwarding::{Forwarded, payload};
 use muster_api::reply::HttpReply;
 use muster_api::rpc::query_all;
 use muster_api::sessions::SessionToken;
 use muster_api::site_calls::{Call, HttpCall, Origin};
-use muster_fleet::rotation::{self, RotationCall};
+use muster_fleet::rotation::{self, RotationCall, RotationError};
 use muster_fleet::sites;
 use muster_http::listener::HttpListener;
 use muster_pages::{account, sso};
 use muster_proto::audit;
+use muster_proto::sasl::bearer::BearerError;
 use muster_proto::site::SiteId;
 use muster_proto::site::trust::Senders;
+use muster_proto::store::StoreError;
 use muster_sites::{HasSite, SiteCall};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -30,9 +33,33 @@ use tokio::sync::{OnceCell, mpsc};
 use super::call_limits::CallLimits;
 use crate::state::NodeState;
 
-const UNKNOWN_CALL: &str =
-    "The other site runs a version that cannot do this. Please upgrade it first.";
-const BUSY: &str = "The other site is busy. Please try again.";
+/// Why a call has failed. The calling site shows the text to its user.
+#[derive(Debug, thiserror::Error)]
+enum CallError {
+    #[error("The other site runs a version that cannot do this. Please upgrade it first.")]
+    Unknown,
+    #[error("The other site is starting. Please try again.")]
+    Starting,
+    #[error("The other site is busy. Please try again.")]
+    Busy,
+    /// The calling site may not send this call.
+    #[error("{0}")]
+    Refused(String),
+    #[error("The token is invalid.")]
+    InvalidToken,
+    #[error("The forwarded request is invalid.")]
+    InvalidRequest,
+    #[error("The other site cannot start its HTTP routes.")]
+    NoRoutes,
+    #[error(transparent)]
+    Api(#[from] ApiError),
+    #[error(transparent)]
+    Logout(#[from] BearerError),
+    #[error(transparent)]
+    Rotation(#[from] RotationError),
+    #[error(transparent)]
+    Store(#[from] StoreError),
+}
 
 /// The routes for forwarded requests.
 type Routes = boxed::RcService<Request, HttpResponse, Error>;
@@ -71,18 +98,19 @@ pub fn serve(mut calls: mpsc::Receiver<SiteCall>, system: System, node: Arc<Node
             while let Some(SiteCall { from, call, result }) = calls.recv().await {
                 let responder = responder.clone();
                 actix_rt::spawn(async move {
+                    let answer = responder.answer(from, call).await;
                     // The calling site may have given up.
-                    let _ = result.send(responder.answer(from, call).await);
+                    let _ = result.send(answer.map_err(|error| error.to_string()));
                 });
             }
         });
 }
 
 impl Responder {
-    async fn answer(&self, from: SiteId, call: Value) -> Result<Value, String> {
-        let call = serde_json::from_value(call).map_err(|_| UNKNOWN_CALL)?;
+    async fn answer(&self, from: SiteId, call: Value) -> Result<Value, CallError> {
+        let call = serde_json::from_value(call).map_err(|_| CallError::Unknown)?;
         if self.node.shared.system().is_none() {
-            return Err("The other site is starting. Please try again.".into());
+            return Err(CallError::Starting);
         }
 
         let options = &*self.system.options();
@@ -98,7 +126,7 @@ impl Responder {
                 request = "api",
                 "a request of another site was refused"
             );
-            return Err(options.site_refusal(from));
+            return Err(CallError::Refused(options.site_refusal(from)));
         }
 
         match call {
@@ -107,9 +135,9 @@ impl Responder {
         }
     }
 
-    async fn rotate(&self, call: RotationCall) -> Result<Value, String> {
+    async fn rotate(&self, call: RotationCall) -> Result<Value, CallError> {
         let system = &self.system;
-        let _permits = self.limits.admit_rotation().await.ok_or(BUSY)?;
+        let _permits = self.limits.admit_rotation().await.ok_or(CallError::Busy)?;
 
         let answer = match call {
             RotationCall::Rotation(step) => {
@@ -122,16 +150,16 @@ impl Responder {
                 .await
                 .map(Value::from),
         };
-        answer.map_err(|error| error.to_string())
+        Ok(answer?)
     }
 
-    async fn answer_http(&self, from: SiteId, mut call: Call) -> Result<Value, String> {
+    async fn answer_http(&self, from: SiteId, mut call: Call) -> Result<Value, CallError> {
         let (shared, system) = (&self.node.shared, &self.system);
-        let parse = |token: &str| SessionToken::parse(token).ok_or("The token is invalid.");
+        let parse = |token: &str| SessionToken::parse(token).ok_or(CallError::InvalidToken);
         if let Call::LogIn(origin, ..) | Call::SignOn(origin, ..) = &mut call {
             origin.site = Some(from);
         }
-        let _permits = self.limits.admit(&call).await.ok_or(BUSY)?;
+        let _permits = self.limits.admit(&call).await.ok_or(CallError::Busy)?;
 
         Ok(match call {
             Call::Http(origin, call) => {
@@ -149,7 +177,7 @@ impl Responder {
                 json!(HttpReply::of_login(token.map(|token| token.to_string())).await)
             }
             Call::SignOn(origin, user, page) => {
-                let page = serde_json::from_value(page).map_err(|_| UNKNOWN_CALL)?;
+                let page = serde_json::from_value(page).map_err(|_| CallError::Unknown)?;
                 json!(
                     HttpReply::of_login(
                         sso::begin_session(shared, system, &origin, &user, page).await
@@ -159,7 +187,7 @@ impl Responder {
             }
             Call::Logout(domain, token) => {
                 let is_found = self.node.pages.logouts.run(system, &domain, &token).await;
-                json!(is_found.map_err(|error| error.to_string())?)
+                json!(is_found?)
             }
             Call::Export(token, after) => {
                 json!(
@@ -173,27 +201,20 @@ impl Responder {
                     .sessions
                     .check(system.providers(), &token, now())
                     .await;
-                json!(validity.map_err(|error| error.to_string())?)
+                json!(validity?)
             }
             Call::EndSession(token) => {
                 json!(
-                    muster_accounts::routes::sessions::end_session(shared, &parse(&token)?)
-                        .await
-                        .map_err(|error| error.to_string())?
+                    muster_accounts::routes::sessions::end_session(shared, &parse(&token)?).await?
                 )
             }
             Call::Fingerprint(account, token) => {
                 let token = parse(&token)?;
-                let found = system.providers().exists(&account).await;
-                json!(
-                    found
-                        .map_err(|error| error.to_string())?
-                        .map(|found| token.public_fingerprint(&found))
-                )
+                let found = system.providers().exists(&account).await?;
+                json!(found.map(|found| token.public_fingerprint(&found)))
             }
             Call::CheckTokenOwner(account) => {
-                let is_enabled = system.providers().is_enabled(&account).await;
-                let is_enabled = is_enabled.map_err(|error| error.to_string())?;
+                let is_enabled = system.providers().is_enabled(&account).await?;
                 json!(is_enabled && system.options().has_role(&account))
             }
             Call::CopyChanges => {
@@ -210,27 +231,24 @@ impl Responder {
         from: SiteId,
         origin: Origin,
         call: HttpCall,
-    ) -> Result<HttpResponse, String> {
-        let invalid = || "The forwarded request is invalid.".to_owned();
+    ) -> Result<HttpResponse, CallError> {
         let mut request = Request::with_payload(payload(call.body.into()));
         request
             .extensions_mut()
             .insert(Forwarded(call.caller, from));
         let head = request.head_mut();
-        head.method = call.method.parse().map_err(|_| invalid())?;
-        head.uri = call.uri.parse().map_err(|_| invalid())?;
+        head.method = call.method.parse().map_err(|_| CallError::InvalidRequest)?;
+        head.uri = call.uri.parse().map_err(|_| CallError::InvalidRequest)?;
         head.peer_addr = origin.address.map(|address| SocketAddr::new(address, 0));
         for (name, value) in call.headers {
             head.headers.append(
-                name.parse().map_err(|_| invalid())?,
-                value.parse().map_err(|_| invalid())?,
+                name.parse().map_err(|_| CallError::InvalidRequest)?,
+                value.parse().map_err(|_| CallError::InvalidRequest)?,
             );
         }
         let routes = self.routes[usize::from(origin.is_secure)]
             .get_or_try_init(|| self.build(origin.is_secure));
-        let routes = routes
-            .await
-            .map_err(|()| "The other site cannot start its HTTP routes.")?;
+        let routes = routes.await.map_err(|()| CallError::NoRoutes)?;
         Ok(actix_service::Service::call(routes, request)
             .await
             .unwrap_or_else(HttpResponse::from_error))
