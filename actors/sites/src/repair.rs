@@ -508,7 +508,7 @@ impl RepairTask {
             self.probes = Arc::default();
             let probes = self.probes.clone();
             let add = move |session: &Session| {
-                if session.has_skipped_probes(site) {
+                if session.resources.has_skipped_probes(site) {
                     probes
                         .lock()
                         .push_back((Session::ID, session.address.clone()));

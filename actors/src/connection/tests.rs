@@ -716,7 +716,7 @@ async fn has_session(context: &NodeContext, resource: &'static str) -> bool {
     let (answer, mut answers) = tokio::sync::mpsc::unbounded_channel();
     context.inspect(
         |account| account.as_str() == "romeo@capulet.lit",
-        move |session: &Session| _ = answer.send(session.resource_named(resource).is_some()),
+        move |session: &Session| _ = answer.send(session.resources.named(resource).is_some()),
     );
     answers.recv().await.expect("the entity runs")
 }

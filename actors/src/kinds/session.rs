@@ -61,7 +61,7 @@ impl EntityKind for Session {
     }
 
     fn managed_clients(&self) -> impl Iterator<Item = Client> {
-        Self::managed_clients(self)
+        self.resources.managed_clients()
     }
 
     fn unreplicated_outputs(
@@ -69,11 +69,11 @@ impl EntityKind for Session {
         out: &Out<Self>,
         clients: &[Client],
     ) -> Option<Vec<(Client, UnreplicatedOutput)>> {
-        Self::unreplicated_outputs(self, out, clients)
+        self.resources.unreplicated_outputs(out, clients)
     }
 
     fn defer_change(&self, deferred: &mut Vec<Change>, change: Change) -> usize {
-        Self::defer_change(self, deferred, change)
+        self.resources.defer_change(deferred, change)
     }
 
     fn recover(
@@ -122,11 +122,11 @@ impl EntityKind for Session {
     }
 
     fn has_connection(&self, sid: SessionId) -> bool {
-        self.resource(sid).is_some()
+        self.resources.get(sid).is_some()
     }
 
     fn queue(&self, sid: SessionId) -> Option<&SmQueue> {
-        self.resource(sid)?.managed.as_deref()
+        self.resources.get(sid)?.managed.as_deref()
     }
 
     fn record_input(&mut self, step: &mut Step<'_, Self>) {

@@ -203,6 +203,17 @@ impl SmQueue {
         self.pending.last.take_if(|last| *last == number);
     }
 
+    /// A copy without the unacknowledged stanzas. The stanzas that are pushed to it get their
+    /// numbers.
+    pub(crate) fn emptied(&self) -> Self {
+        Self {
+            sent: self.acked(),
+            queue: VecDeque::new(),
+            bytes: 0,
+            ..*self
+        }
+    }
+
     /// Numbers a stanza and adds it to the queue.
     pub(crate) fn push(&mut self, queued: UnackedStanza) {
         self.sent = self.sent.wrapping_add(1);
@@ -257,6 +268,8 @@ impl SmQueue {
     /// Records that another client has the messages with these share numbers, which are
     /// in ascending order.
     pub(crate) fn mark_delivered_elsewhere(&mut self, shares: &[u64]) {
+        debug_assert!(shares.is_sorted(), "a binary search needs the order");
+
         for queued in &mut self.queue {
             if shares.binary_search(&queued.copy_group).is_ok() {
                 queued.copy_group = DELIVERED_ELSEWHERE;
@@ -279,6 +292,11 @@ impl SmQueue {
             .last
             .filter(|last| !is_ahead(self.inbound_handled, *last))
             .unwrap_or(self.inbound_handled)
+    }
+
+    /// Whether stanzas were received that do not count as handled yet.
+    pub(crate) fn has_pending_inbound(&self) -> bool {
+        self.received() != self.inbound_handled
     }
 
     /// Whether stanzas are missing before an event. `earlier` is the number of the stanza before

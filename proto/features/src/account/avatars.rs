@@ -170,7 +170,7 @@ fn on_change(cx: &mut Cx<'_, '_>) {
         set_hash(&mut update, Some(&hash));
         Some(update)
     };
-    let clients = cx.session.available();
+    let clients = cx.session.resources.available();
     let updates: Vec<_> = clients
         .filter_map(|client| Some((client.sid, update(client.presence.as_ref()?)?)))
         .collect();

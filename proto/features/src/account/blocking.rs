@@ -408,7 +408,10 @@ fn restore_presence(session: &mut Session, mut contacts: Vec<Jid>, step: &mut St
         }
     }
     contacts.retain(|contact| session.roster.is_to(&contact.to_bare()));
-    let clients = session.available().filter(|_| !contacts.is_empty());
+    let clients = session
+        .resources
+        .available()
+        .filter(|_| !contacts.is_empty());
     for (sid, jid) in clients
         .map(|client| (client.sid, client.jid.clone()))
         .collect::<Vec<_>>()

@@ -201,7 +201,7 @@ fn copy(
         _ => wrap(message, side),
     };
     for sid in targets {
-        if let Some(resource) = cx.session.resource(sid) {
+        if let Some(resource) = cx.session.resources.get(sid) {
             let to = resource.jid.clone();
             cx.deliver(sid, carbon.clone().with_to(to));
         }

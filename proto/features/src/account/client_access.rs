@@ -144,7 +144,7 @@ fn revoke(cx: &mut Cx<'_, '_>, iq: &Stanza) -> IqAnswer {
     }
     let address = cx.session.address.clone();
     let device = match id.strip_prefix(SESSION_ID_PREFIX) {
-        Some(name) if cx.session.resource_named(name).is_some() => name.to_owned(),
+        Some(name) if cx.session.resources.named(name).is_some() => name.to_owned(),
         None if id.len() <= ID_BYTES_MAX => {
             device_id(address.as_str(), id, &cx.step.options.sasl_secret.current())
         }

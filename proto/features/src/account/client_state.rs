@@ -156,7 +156,7 @@ impl Feature for ClientState {
 
 fn set_active(cx: &mut Cx<'_, '_>, is_active: bool) {
     let Some(sid) = cx.sid else { return };
-    if cx.session.resource(sid).is_some_and(is_inactive) == is_active {
+    if cx.session.resources.get(sid).is_some_and(is_inactive) == is_active {
         cx.change_client::<Inactive>(sid, &!is_active);
     }
     if is_active {
@@ -170,7 +170,7 @@ pub(crate) fn is_inactive(client: &Resource) -> bool {
 }
 
 fn delayed<'a>(cx: &'a Cx<'_, '_>, sid: SessionId) -> Option<&'a Delayed> {
-    cx.session.resource(sid)?.features.get()
+    cx.session.resources.get(sid)?.features.get()
 }
 
 /// Whether one more stanza can be held back for a client.
@@ -199,7 +199,7 @@ fn flush(cx: &mut Cx<'_, '_>, sid: SessionId) {
 fn filter(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
     let Some(sid) = cx
         .sid
-        .filter(|sid| cx.session.resource(*sid).is_some_and(is_inactive))
+        .filter(|sid| cx.session.resources.get(*sid).is_some_and(is_inactive))
     else {
         return Verdict::Pass;
     };

@@ -97,7 +97,7 @@ fn last_activity(cx: &mut Cx<'_, '_>, iq: &Stanza) -> IqAnswer {
     if !is_trusted_sender(cx, iq) {
         return IqAnswer::Error(Condition::Forbidden.into());
     }
-    if cx.session.available().next().is_some() {
+    if cx.session.resources.available().next().is_some() {
         return seconds(cx, u64::MAX, "");
     }
     match cx.session.features.get::<LastLogout>() {
@@ -126,7 +126,7 @@ fn on_unavailable(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
     let Event::Unavailable(presence) = event else {
         return;
     };
-    if cx.session.available().next().is_none() {
+    if cx.session.resources.available().next().is_none() {
         let status = if presence.inner.is_empty() {
             None
         } else {

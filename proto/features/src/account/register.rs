@@ -107,7 +107,7 @@ fn change_password(cx: &mut Cx<'_, '_>, iq: &Stanza, query: &Element) -> Result<
     let by = cx.sid;
     cx.step
         .derive_keys(password, move |session, credentials, step| {
-            if by.is_some_and(|sid| session.resource(sid).is_none()) {
+            if by.is_some_and(|sid| session.resources.get(sid).is_none()) {
                 return step.refuse(
                     &iq,
                     Condition::NotAuthorized.text("Your session has ended. Please log in again."),

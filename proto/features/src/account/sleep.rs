@@ -222,7 +222,7 @@ fn select(session: &Session, is_selected: impl Fn(&Sleeper) -> bool) -> Vec<Sess
 
 /// A session ends. If its device has a registration, its rooms get no unavailable presence.
 fn on_session_closing(cx: &mut Cx<'_, '_>) {
-    let Some(client) = cx.sid.and_then(|sid| cx.session.resource(sid)) else {
+    let Some(client) = cx.sid.and_then(|sid| cx.session.resources.get(sid)) else {
         return;
     };
     let Some(sleeper) = Sleeper::of(cx.session, client, cx.step.date) else {
@@ -345,6 +345,7 @@ fn reconcile(cx: &mut Cx<'_, '_>) {
         };
         let mut schedule = sleeper.schedule;
         let is_online = session
+            .resources
             .available()
             .any(|it| it.is_attached() && sleeper.is_device(session, it));
         schedule.leave_at =
@@ -494,7 +495,7 @@ fn on_sent(cx: &mut Cx<'_, '_>, stanza: &Stanza) {
     let sender = cx
         .sid
         .filter(|_| !sleepers(session).is_empty() && is_relevant());
-    let Some(client) = sender.and_then(|sid| session.resource(sid)) else {
+    let Some(client) = sender.and_then(|sid| session.resources.get(sid)) else {
         return;
     };
     let client_sid = client.sid;
@@ -650,7 +651,7 @@ fn on_incoming(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
                 return Verdict::Pass;
             }
             // The copy of a client causes no notification for other devices.
-            if from.is_full() && cx.session.resource(first).is_some() {
+            if from.is_full() && cx.session.resources.get(first).is_some() {
                 notify(cx, sid, stanza);
             }
         }

@@ -106,7 +106,11 @@ fn deliver_notices(cx: &mut Cx<'_, '_>, _: &Event<'_>) {
     let notices = welcome
         .into_iter()
         .chain(motd.map(|notice| ("Message of the day", &notice.text)));
-    let to = cx.session.resource(sid).map(|client| client.jid.clone());
+    let to = cx
+        .session
+        .resources
+        .get(sid)
+        .map(|client| client.jid.clone());
     for (subject, text) in notices {
         let notice = message(&domain, subject, text);
         if let Some(to) = &to {
@@ -126,7 +130,7 @@ fn domain_and_exemption(cx: &Cx<'_, '_>) -> (Option<DomainRef>, bool) {
         return (None, true);
     }
     let domain = cx.step.options.domain(cx.session.address.domain().as_str());
-    let client = cx.sid.and_then(|sid| cx.session.resource(sid));
+    let client = cx.sid.and_then(|sid| cx.session.resources.get(sid));
     let is_exempt = domain.as_ref().is_none_or(|domain| match client {
         Some(client) => cx
             .step

@@ -225,7 +225,7 @@ fn only_for_subscribers(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
         .is_some_and(|from| from.node().is_none());
     let is_indicator =
         || matches!(stanza.kind, Kind::Message(_)) && stanza.child("rai", ns::RAI).is_some();
-    let client = cx.sid.and_then(|sid| cx.session.resource(sid));
+    let client = cx.sid.and_then(|sid| cx.session.resources.get(sid));
     let is_subscribed =
         || client.is_some_and(|client| client.features.get::<Subscribed>().is_some());
     if is_from_service && is_indicator() && !is_subscribed() {

@@ -218,7 +218,7 @@ fn account_items(cx: &Cx<'_, '_>, iq: &Stanza, node: Option<&str>) -> Element {
         }
         Some(name) => pubsub::items_of(cx, iq, name).unwrap_or_else(|_| items(node, [])),
         None => {
-            let resources = cx.session.available();
+            let resources = cx.session.resources.available();
             nodes(
                 cx,
                 iq,

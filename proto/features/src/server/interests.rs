@@ -160,7 +160,7 @@ fn effective_nodes<'a>(session: &'a Session, client: &'a Resource) -> &'a [Strin
 
 /// Whether a client of the user can want the events of a node.
 pub fn is_wanted(session: &Session, node: &str) -> bool {
-    session.available().any(|client| {
+    session.resources.available().any(|client| {
         wanted_nodes(session, client).is_none_or(|all| all.iter().any(|it| it == node))
     })
 }
@@ -181,7 +181,7 @@ fn on_sent(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
     }
     let repeated = || {
         Some(Caps {
-            id: id_of(cx.session.resource(sid)?)?.to_owned(),
+            id: id_of(cx.session.resources.get(sid)?)?.to_owned(),
             node: None,
         })
     };
@@ -205,7 +205,8 @@ fn repeat_query(cx: &mut Cx<'_, '_>, sid: SessionId, open_max: usize) {
     let is_asked = query.is_some_and(|query| query.open >= open_max);
     let Some(client) = cx
         .session
-        .resource(sid)
+        .resources
+        .get(sid)
         .filter(|client| !is_asked && client.is_attached())
     else {
         return;
@@ -226,7 +227,7 @@ fn repeat_query(cx: &mut Cx<'_, '_>, sid: SessionId, open_max: usize) {
 
 /// Finds the nodes for the capabilities of a client: in the cache, or by a query.
 fn resolve_caps(cx: &mut Cx<'_, '_>, sid: SessionId, caps: Caps) {
-    let Some(client) = cx.session.resource(sid) else {
+    let Some(client) = cx.session.resources.get(sid) else {
         return;
     };
     if id_of(client) == Some(&caps.id) && wanted_nodes(cx.session, client).is_some() {
@@ -321,7 +322,8 @@ fn on_resolved(cx: &mut Cx<'_, '_>, sid: SessionId, own: &OwnInterests, before: 
     }
     let Some(client) = cx
         .session
-        .resource(sid)
+        .resources
+        .get(sid)
         .filter(|client| client.is_available())
     else {
         return;
@@ -365,7 +367,7 @@ fn on_resolved(cx: &mut Cx<'_, '_>, sid: SessionId, own: &OwnInterests, before: 
 
 /// A client has come online, and gets the last items of its own account.
 fn own_last_items(cx: &mut Cx<'_, '_>, _: &Event<'_>) {
-    let Some(client) = cx.sid.and_then(|sid| cx.session.resource(sid)) else {
+    let Some(client) = cx.sid.and_then(|sid| cx.session.resources.get(sid)) else {
         return;
     };
     let jid = client.jid.clone();
@@ -375,7 +377,7 @@ fn own_last_items(cx: &mut Cx<'_, '_>, _: &Event<'_>) {
 
 /// A client has come online. Its probe tells local contacts which last items it wants.
 fn request_last_items(cx: &mut Cx<'_, '_>, probe: &mut Stanza) -> Verdict {
-    if let Some(client) = cx.sid.and_then(|sid| cx.session.resource(sid)) {
+    if let Some(client) = cx.sid.and_then(|sid| cx.session.resources.get(sid)) {
         probe.push(&last::request(
             last::AT_LOGIN,
             effective_nodes(cx.session, client),
@@ -402,6 +404,7 @@ fn on_subscription_approved(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict
     {
         for client in cx
             .session
+            .resources
             .available()
             .filter(|client| id_of(client).is_some())
         {
@@ -464,6 +467,7 @@ fn to_negative_priorities(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
     }
     let skipped: Vec<_> = cx
         .session
+        .resources
         .available()
         .filter(|it| !it.wants_messages())
         .map(|it| it.sid)
@@ -517,7 +521,7 @@ fn filter(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
         return Verdict::Pass;
     };
     retry_query(cx, sid);
-    let Some(client) = cx.session.resource(sid) else {
+    let Some(client) = cx.session.resources.get(sid) else {
         return Verdict::Drop;
     };
     if effective_nodes(cx.session, client)

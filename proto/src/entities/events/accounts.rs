@@ -99,7 +99,7 @@ pub(super) fn on_event(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
         Event::Unavailable(_) => EventKind::Unavailable,
         _ => return,
     };
-    if let Some(client) = cx.sid.and_then(|sid| cx.session.resource(sid)) {
+    if let Some(client) = cx.sid.and_then(|sid| cx.session.resources.get(sid)) {
         let sid = client.sid;
         let name = client.jid.resource().as_str().to_owned();
         sessions::announce(cx, kind, sid, &name);

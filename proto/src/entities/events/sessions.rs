@@ -98,7 +98,7 @@ pub(crate) fn end_lost(cx: &mut Cx<'_, '_>) {
     let lost = announced(cx)
         .into_iter()
         .flatten()
-        .filter(|(sid, _)| cx.session.resource(**sid).is_none());
+        .filter(|(sid, _)| cx.session.resources.get(**sid).is_none());
     for (sid, session) in lost
         .map(|(sid, session)| (*sid, session.clone()))
         .collect::<Vec<_>>()

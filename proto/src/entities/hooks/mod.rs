@@ -151,7 +151,8 @@ impl Cx<'_, '_> {
         // is not replicated.
         if self
             .session
-            .resource(sid)
+            .resources
+            .get(sid)
             .is_some_and(|client| client.features.would_change(&change))
         {
             self.commit(Change::ClientFeature(sid, change));

@@ -328,7 +328,7 @@ impl Notifications {
             .collect();
         for event in std::mem::take(&mut self.events) {
             // A stranger must not end a disconnected session.
-            let is_full = self.is_from_stranger && session.has_full_queue(step);
+            let is_full = self.is_from_stranger && session.resources.has_full_queue(step);
             let own: Vec<_> = session
                 .resources
                 .iter()
@@ -386,6 +386,7 @@ pub fn notify_own_clients(
     );
     let clients = cx
         .session
+        .resources
         .available()
         .filter(|client| sid.is_none_or(|sid| sid == client.sid));
     for (sid, jid) in clients

@@ -148,11 +148,11 @@ pub fn report(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
     if cx.session.nodes().is_none() && cx.session.features.get::<Watchers>().is_none() {
         return;
     }
-    let Some(client) = cx.sid.and_then(|sid| cx.session.resource(sid)) else {
+    let Some(client) = cx.sid.and_then(|sid| cx.session.resources.get(sid)) else {
         return;
     };
     let is_last = match event {
-        Event::Unavailable(_) => cx.session.available().next().is_none(),
+        Event::Unavailable(_) => cx.session.resources.available().next().is_none(),
         _ => cx.session.resources.len() == 1,
     };
     let (state, from): (_, &Jid) = match event {

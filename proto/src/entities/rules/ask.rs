@@ -74,7 +74,7 @@ impl Question {
                 let to = env.options.respelled(to).unwrap_or_else(|| to.clone());
                 stanza
                     .clone()
-                    .with_from(session.resource(*sid)?.jid.clone())
+                    .with_from(session.resources.get(*sid)?.jid.clone())
                     .with_to(to)
             }
             Input::Stanza(stanza)

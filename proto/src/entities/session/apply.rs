@@ -7,9 +7,8 @@
 //! `h` is the client's count of received stanzas (XEP-0198). `anonymous` marks a guest, whose
 //! account ends with its last session.
 
-use super::{Change, Offline, Resource, Roster, Session};
-use crate::entities::machine::SessionId;
-use crate::entities::sm_queue::{AckResult, SmQueue};
+use super::{Change, Offline, Roster, Session};
+use crate::entities::sm_queue::AckResult;
 
 /// The number of expired sessions that are remembered for one account.
 const ENDED_MAX: usize = 4;
@@ -21,10 +20,7 @@ impl Session {
             Change::Exists => self.exists = true,
             Change::Bound(resource, anonymous) => {
                 self.sid_last = resource.sid;
-                // Most accounts have one resource. The default capacity of four would take an
-                // eighth of the memory of an idle session.
-                self.resources.reserve_exact(1);
-                self.resources.push(resource);
+                self.resources.add(resource);
 
                 // Only an account with clients replicates the contacts that it has
                 // from shared groups.
@@ -33,7 +29,7 @@ impl Session {
                 self.exists |= anonymous;
             }
             Change::Unbound(sid) => {
-                self.resources.retain(|resource| resource.sid != sid);
+                self.resources.remove(sid);
                 self.roster.set_online(!self.resources.is_empty());
                 if self.anonymous && self.resources.is_empty() {
                     self.reset();
@@ -48,7 +44,7 @@ impl Session {
             | Change::Attached(..)
             | Change::Expired(_)
             | Change::ExpiredPruned(_) => self.apply_managed(change),
-            Change::Presence(sid, presence) => self.update_resource(sid, |resource| {
+            Change::Presence(sid, presence) => self.resources.update(sid, |resource| {
                 if presence.is_none() {
                     // The unavailable presence has also gone to the receivers of directed presence
                     // (RFC 6121 §4.6.3).
@@ -59,15 +55,16 @@ impl Session {
                 resource.presence = stanza;
                 resource.priority = priority.unwrap_or_default();
             }),
-            Change::Interested(sid) => {
-                self.update_resource(sid, |resource| resource.interested = true)
-            }
+            Change::Interested(sid) => self
+                .resources
+                .update(sid, |resource| resource.interested = true),
             Change::Archived(id) => self.last_archive_id = id,
             Change::Feature(change) => self.features.apply(change),
             Change::ClientFeature(sid, change) => {
-                self.update_resource(sid, |resource| resource.features.apply(change));
+                self.resources
+                    .update(sid, |resource| resource.features.apply(change));
             }
-            Change::Directed(sid, to, on) => self.update_resource(sid, |resource| {
+            Change::Directed(sid, to, on) => self.resources.update(sid, |resource| {
                 resource.directed.retain(|known| *known != to);
                 if on {
                     resource.directed.push(to);
@@ -99,27 +96,33 @@ impl Session {
     fn apply_managed(&mut self, change: Change) {
         match change {
             Change::Managed(sid, managed) => {
-                self.update_resource(sid, |resource| resource.managed = Some(Box::new(managed)));
+                self.resources
+                    .update(sid, |resource| resource.managed = Some(Box::new(managed)));
             }
             // The number of the client's own stanzas that the account has handled.
-            Change::InboundHandled(sid, number) => {
-                self.update_sm_queue(sid, |managed| managed.set_inbound_handled(number))
-            }
+            Change::InboundHandled(sid, number) => self
+                .resources
+                .update_queue(sid, |managed| managed.set_inbound_handled(number)),
             Change::Sent(sid, queued) => {
                 self.last_shared_number = self.last_shared_number.max(queued.copy_group);
-                self.update_sm_queue(sid, |managed| managed.push(queued));
+                self.resources
+                    .update_queue(sid, |managed| managed.push(queued));
             }
             Change::Acked(sid, h) => {
-                let acked = self.update_sm_queue(sid, |managed| managed.trim(h));
+                let acked = self.resources.update_queue(sid, |managed| managed.trim(h));
                 self.apply_ack_result(acked);
             }
-            Change::SharedReceived(share) => self.mark_read(vec![share]),
+            Change::SharedReceived(share) => self.resources.mark_read(vec![share]),
             Change::Detached(sid, detached) => {
-                self.update_sm_queue(sid, |managed| managed.detached = Some(detached));
+                self.resources
+                    .update_queue(sid, |managed| managed.detached = Some(detached));
             }
             Change::Attached(sid, socket, h) => {
-                self.update_resource(sid, |resource| resource.socket = socket);
-                let acked = self.update_sm_queue(sid, |managed| managed.resume(h));
+                self.resources
+                    .update(sid, |resource| resource.socket = socket);
+                let acked = self
+                    .resources
+                    .update_queue(sid, |managed| managed.resume(h));
                 self.apply_ack_result(acked);
             }
             // The account remembers a session that can no longer be resumed, until its `until`.
@@ -133,54 +136,10 @@ impl Session {
         }
     }
 
-    fn update_resource(&mut self, sid: SessionId, change: impl FnOnce(&mut Resource)) {
-        if let Some(resource) = self
-            .resources
-            .iter_mut()
-            .find(|resource| resource.sid == sid)
-        {
-            change(resource);
-        }
-    }
-
-    /// Runs `change` on the queue of a managed client. Returns the default value if the session is
-    /// gone or has no stream management.
-    fn update_sm_queue<T: Default>(
-        &mut self,
-        sid: SessionId,
-        change: impl FnOnce(&mut SmQueue) -> T,
-    ) -> T {
-        let resource = self
-            .resources
-            .iter_mut()
-            .find(|resource| resource.sid == sid);
-        resource
-            .and_then(|resource| resource.managed.as_deref_mut())
-            .map(change)
-            .unwrap_or_default()
-    }
-
     /// Records which offline messages and shared messages an acknowledgement has confirmed.
     fn apply_ack_result(&mut self, acked: AckResult) {
         self.offline.confirm(acked.offline_id);
-        self.mark_read(acked.copy_groups);
-    }
-
-    /// Records in all queues that one client has received these shared messages. The other copies
-    /// are then not delivered again when their sessions end.
-    fn mark_read(&mut self, mut shares: Vec<u64>) {
-        if shares.is_empty() {
-            return;
-        }
-
-        shares.sort_unstable();
-        for managed in self
-            .resources
-            .iter_mut()
-            .filter_map(|resource| resource.managed.as_mut())
-        {
-            managed.mark_delivered_elsewhere(&shares);
-        }
+        self.resources.mark_read(acked.copy_groups);
     }
 
     /// Resets the account but keeps the last session number, so that a late input for an old

@@ -27,11 +27,7 @@ impl Archiving for Session {
     }
 
     fn send_result(&mut self, result: Stanza, step: &mut Step<'_, Self>) {
-        let requester = self
-            .resources
-            .iter()
-            .find(|client| result.to.as_ref() == Some(&client.jid));
-        if let Some(sid) = requester.map(|client| client.sid) {
+        if let Some(sid) = self.resources.sid_of(result.to.as_ref()) {
             self.deliver(sid, result, step);
         }
     }

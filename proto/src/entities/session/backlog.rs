@@ -49,7 +49,7 @@ impl Session {
             return;
         }
 
-        let bound: Vec<SessionId> = self.resources.iter().map(|resource| resource.sid).collect();
+        let bound = self.resources.sids();
         // `transient` is state that is not replicated. `value` creates the entry if it is missing.
         let UnwrittenBacklog(clients) = self.transient().value();
         clients.retain(|other, _| bound.contains(other));
@@ -75,9 +75,9 @@ impl Session {
     }
 
     /// The share of its limit that the queue of a client uses, in percent.
-    fn queue_percent(&mut self, sid: SessionId, env: &Env<'_>) -> usize {
+    fn queue_percent(&self, sid: SessionId, env: &Env<'_>) -> usize {
         let limits = &env.options.limits;
-        if let Some((_, managed)) = self.managed(sid) {
+        if let Some((_, managed)) = self.resources.managed(sid) {
             // `missed` is `Some` only for a disconnected client. A connected one
             // has a higher limit.
             let stanzas = match managed.missed() {
@@ -89,12 +89,15 @@ impl Session {
                         .saturating_mul(crate::entities::sm_queue::ATTACHED_FACTOR),
                 ),
             };
-            return stanzas.max(percent(managed.bytes, self.unacked_bytes_max(env)));
+            return stanzas.max(percent(
+                managed.bytes,
+                self.resources.unacked_bytes_max(env),
+            ));
         }
 
         let unwritten = self
-            .transient()
-            .existing::<UnwrittenBacklog>()
+            .transient_ref()
+            .get::<UnwrittenBacklog>()
             .and_then(|all| all.0.get(&sid).copied());
         // The connection reports only whole parts, so the last part may be written already.
         percent(
@@ -104,7 +107,7 @@ impl Session {
     }
 
     /// Whether one of these clients has much to read.
-    pub(super) fn has_slow_reader(&mut self, sids: &[SessionId], env: &Env<'_>) -> bool {
+    pub(super) fn has_slow_reader(&self, sids: &[SessionId], env: &Env<'_>) -> bool {
         sids.iter()
             .any(|sid| self.queue_percent(*sid, env) >= SLOW_PERCENT)
     }
@@ -112,10 +115,7 @@ impl Session {
     /// The time for which the confirmation of an entry from a backlog waits. It grows with the
     /// queues of the connected clients, and with the stored messages that they have still to read.
     pub fn backlog_pause(&mut self, env: &Env<'_>) -> Duration {
-        let connected = self
-            .resources
-            .iter()
-            .filter(|it| it.managed.as_ref().is_none_or(|queue| queue.is_attached()));
+        let connected = self.resources.iter().filter(|it| it.is_attached());
         let connected: Vec<_> = connected
             // `wants_messages`: the client is available, its priority is not negative, and it is
             // not closing. Only such a client reads the stored messages.

@@ -8,7 +8,6 @@
 //! No block, rule or full queue stops a bounce either. The account cannot tell whether it answers a
 //! real message, so it passes without its sender's text, and within a budget.
 
-use jid::Jid;
 use minidom::Element;
 
 use super::Session;
@@ -79,8 +78,7 @@ impl Session {
     /// been erased meanwhile, or its name can have another holder.
     #[inline]
     pub(super) fn shorten_late_bounce(&self, stanza: &mut Stanza) {
-        let has_session = |to: &Jid| self.resources.iter().any(|client| client.jid == *to);
-        if self.keeps_bounce(stanza) && !stanza.to.as_ref().is_some_and(has_session) {
+        if self.keeps_bounce(stanza) && self.resources.sid_of(stanza.to.as_ref()).is_none() {
             *stanza = without_content(stanza);
         }
     }
@@ -108,7 +106,10 @@ impl Session {
         let limits = &env.options.limits;
         let missed_max = limits.resume_queue_max + limits.resume_queue_max / 2;
         let has_room = self.offline.count < limits.offline_messages_max as u64 / 2
-            && self.queues().all(|queue| queue.missed() < Some(missed_max));
+            && self
+                .resources
+                .queues()
+                .all(|queue| queue.missed() < Some(missed_max));
         if !has_room || !self.may_bounce(&from, env) {
             return false;
         }

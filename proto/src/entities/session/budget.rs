@@ -389,7 +389,8 @@ impl Session {
         step: &mut Step<'_, Self>,
     ) -> Result<(), StanzaError> {
         let is_refused = !self
-            .resource(sid)
+            .resources
+            .get(sid)
             .is_some_and(|client| slow_down(client.socket, wait, step));
         step.out.budget_excess = Some(self.transient.budget.excess(
             self.address.clone(),
@@ -418,7 +419,7 @@ impl Session {
 
     /// Counts a stanza that a limit has refused. Thousands of refusals end the stream.
     fn count_refusal(&mut self, sid: SessionId, step: &mut Step<'_, Self>) {
-        let Some(socket) = self.resource(sid).map(|client| client.socket) else {
+        let Some(socket) = self.resources.get(sid).map(|client| client.socket) else {
             return;
         };
         if let Some(reason) =
@@ -580,7 +581,8 @@ impl Session {
                 // `is_away` means that the client has no available presence yet, and not
                 // the status `away`.
                 let is_away = || {
-                    self.resource(sid)
+                    self.resources
+                        .get(sid)
                         .is_some_and(|resource| !resource.is_available())
                 };
                 // An initial presence also sends a probe to each contact.

@@ -69,7 +69,7 @@ impl Session {
         is_closing: bool,
         step: &mut Step<'_, Self>,
     ) {
-        let Some(resource) = self.resource(sid) else {
+        let Some(resource) = self.resources.get(sid) else {
             return;
         };
 
@@ -193,7 +193,7 @@ impl Session {
     /// Sends a client's presence again because the server has changed it. Does nothing if a newer
     /// presence is deferred, because the old presence would follow and replace the newer one.
     pub fn repeat_presence(&mut self, sid: SessionId, presence: Stanza, step: &mut Step<'_, Self>) {
-        if !self.has_deferred_broadcast(sid) {
+        if !self.resources.has_deferred_broadcast(sid) {
             self.on_client_stanza(sid, presence, step);
         }
     }
@@ -219,7 +219,7 @@ impl Session {
             _ => stanza.error(error),
         };
 
-        let (Some(mut error), Some(resource)) = (error, self.resource(sid)) else {
+        let (Some(mut error), Some(resource)) = (error, self.resources.get(sid)) else {
             return;
         };
 

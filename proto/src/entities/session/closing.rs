@@ -91,7 +91,9 @@ impl Session {
         let name = resource.as_deref();
         let is_replaced =
             |it: &&Resource| name.is_some_and(|name| it.is_replaced_by(name, inline.is_some()));
-        let evicted = self.eviction_candidate(name, inline.is_some(), env);
+        let evicted = self
+            .resources
+            .eviction_candidate(&self.address, name, inline.is_some(), env);
         let holder = self
             .resources
             .iter()

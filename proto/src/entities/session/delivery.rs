@@ -161,11 +161,7 @@ impl Session {
 
         // This account has refused the message itself, so no filter applies (`repetitions.rs`).
         if repetitions::take_mark(&mut stanza, step.options)
-            && let Some(sid) = self
-                .resources
-                .iter()
-                .find(|it| stanza.to.as_ref() == Some(&it.jid))
-                .map(|it| it.sid)
+            && let Some(sid) = self.resources.sid_of(stanza.to.as_ref())
         {
             return self.deliver(sid, stanza, step);
         }
@@ -252,7 +248,7 @@ impl Session {
             .map(|resource| resource.as_str());
         // An error for a message of the user is delivered like a chat message (`bounces.rs`).
         let kind = self.delivery_kind(stanza);
-        match name.and_then(|name| self.resource_named(name)) {
+        match name.and_then(|name| self.resources.named(name)) {
             // The client has closed its stream, so the stanza would be lost there (`closing.rs`).
             Some(found) if found.is_absent_for(stanza) => {
                 decide_for_absent_resource(kind, &self.resources)
@@ -277,15 +273,15 @@ impl Session {
     fn filter_and_deliver(&mut self, mut stanza: Stanza, step: &mut Step<'_, Self>) {
         // With sites, a room can end the earlier occupancy of a client that enters. A client that
         // had none must not get that presence.
-        if self.ends_no_occupancy(&stanza, step) {
+        if self.resources.ends_no_occupancy(&stanza, step) {
             return;
         }
 
         // Presence of a room that is meant for an earlier session with the same address would
         // confuse the client. It is only recorded for the event receivers.
         let is_stale = Self::is_stale_leave_confirmation(&stanza)
-            && !self.is_for_occupant(&stanza, step)
-            || self.is_stale_room_presence(&stanza, step);
+            && !self.resources.is_for_occupant(&stanza, step)
+            || self.resources.is_stale_room_presence(&stanza, step);
         // A stanza without both addresses is dropped in the same way.
         if stanza.to.is_none() || stanza.from.is_none() || is_stale {
             return crate::entities::events::on_stale_presence(
@@ -326,7 +322,7 @@ impl Session {
             return self.refuse_message(&stanza, error, step);
         }
 
-        let sid = self.sid_of_sender(&stanza);
+        let sid = self.resources.sid_of(stanza.from.as_ref());
         let mut cx = Cx::new(AddressKind::Account, self, sid, step);
         match cx
             .step
@@ -352,7 +348,8 @@ impl Session {
                 // before its stream is managed. The replica must record the delivery, or a
                 // new owner would repeat it.
                 let is_in_no_room = |sid: &SessionId| {
-                    self.resource(*sid)
+                    self.resources
+                        .get(*sid)
                         .is_some_and(|client| client.directed.is_empty())
                 };
                 // The same holds during an outage of the store, after which a room can
@@ -458,7 +455,7 @@ impl Session {
             self.has_older_messages(step) || is_backlog && self.has_slow_reader(&sids, step);
         let queues = must_wait
             && classify(stanza).is_for_offline_store()
-            && sids == self.message_receivers();
+            && sids == self.resources.message_receivers();
         if queues && (is_backlog || self.fits_offline_store(stanza, step)) {
             return self.store_offline(stanza.clone(), step).then(Vec::new);
         }
@@ -504,7 +501,8 @@ impl Session {
 
         // The sender of a presence can name resources that must not see it (`hidden_presence.rs`).
         let Some(is_hidden) = self
-            .resource(sid)
+            .resources
+            .get(sid)
             .map(|client| is_hidden_from(&mut stanza, &client.jid))
         else {
             return;
@@ -528,15 +526,6 @@ impl Session {
             // management. A filter may instead have held it back, such as for an inactive client.
             self.write(sid, stanza, step);
         }
-    }
-
-    /// The session that sent a stanza, if it belongs to this account.
-    pub(super) fn sid_of_sender(&self, stanza: &Stanza) -> Option<SessionId> {
-        let from = stanza.from.as_ref()?;
-        self.resources
-            .iter()
-            .find(|resource| resource.jid == *from)
-            .map(|resource| resource.sid)
     }
 }
 

@@ -8,7 +8,7 @@
 
 use jid::Jid;
 
-use super::{Change, Resource, Session};
+use super::{Change, Resource, Resources, Session};
 use crate::entities::machine::{Env, LostAddresses, Machine, SessionId, Step};
 use crate::entities::room;
 use crate::model::classify::classify;
@@ -21,6 +21,40 @@ const ADDRESS_BYTES_MAX: usize = 128 * 1024;
 /// The limits of directed presence are this many times higher for an account in
 /// `limits.exempt_accounts`.
 const EXEMPT_FACTOR: usize = 20;
+
+impl Resources {
+    /// Whether a room of another site shows an occupant to a client that has not asked to enter.
+    /// After a cut, the room answers the request of an earlier session with the same address. The
+    /// client would never learn that this session has left.
+    pub(super) fn is_stale_room_presence(&self, stanza: &Stanza, env: &Env<'_>) -> bool {
+        // `arrival` is set only for a stanza from another site.
+        let (Some(_), Some(from), Some(to)) = (env.arrival, &stanza.from, &stanza.to) else {
+            return false;
+        };
+
+        let is_in_room = |jid: &Jid| jid.node() == from.node() && jid.domain() == from.domain();
+        stanza.kind == Kind::Presence(PresenceType::Available)
+            && from.is_full()
+            && env.options.conference(from.domain().as_str()).is_some()
+            && self
+                .iter()
+                .any(|it| it.jid == *to && !it.directed.iter().any(is_in_room))
+    }
+
+    /// The other addresses in the same room that have directed presence of a client, oldest first.
+    fn other_nicknames(&self, sid: SessionId, occupant: &Jid) -> Vec<Jid> {
+        let is_in_room =
+            |jid: &Jid| jid.node() == occupant.node() && jid.domain() == occupant.domain();
+        let directed = self
+            .get(sid)
+            .into_iter()
+            .flat_map(|resource| &resource.directed);
+        directed
+            .filter(|jid| *jid != occupant && is_in_room(jid))
+            .cloned()
+            .collect()
+    }
+}
 
 impl Session {
     /// A client has sent presence to a specific address.
@@ -44,14 +78,14 @@ impl Session {
             self.begin_joined_rooms(sid, step);
         }
 
-        let Some(resource) = self.resource(sid) else {
+        let Some(resource) = self.resources.get(sid) else {
             return;
         };
 
         let is_tracked = resource.directed.contains(&to);
         // These are the client's other nicknames in the same room.
         let mut stale = if is_local_room {
-            self.other_nicknames(sid, &to)
+            self.resources.other_nicknames(sid, &to)
         } else {
             vec![]
         };
@@ -179,9 +213,10 @@ impl Session {
             return;
         };
 
-        let others = self.other_nicknames(sid, occupant);
+        let others = self.resources.other_nicknames(sid, occupant);
         let is_tracked = self
-            .resource(sid)
+            .resources
+            .get(sid)
             .is_some_and(|client| client.directed.contains(occupant));
         let is_conflict = || {
             presence
@@ -201,38 +236,5 @@ impl Session {
             // the room, or if somebody else has this one.
             self.commit(Change::Directed(sid, occupant.clone(), false), step);
         }
-    }
-
-    /// Whether a room of another site shows an occupant to a client that has not asked to enter.
-    /// After a cut, the room answers the request of an earlier session with the same address. The
-    /// client would never learn that this session has left.
-    pub(super) fn is_stale_room_presence(&self, stanza: &Stanza, env: &Env<'_>) -> bool {
-        // `arrival` is set only for a stanza from another site.
-        let (Some(_), Some(from), Some(to)) = (env.arrival, &stanza.from, &stanza.to) else {
-            return false;
-        };
-
-        let is_in_room = |jid: &Jid| jid.node() == from.node() && jid.domain() == from.domain();
-        stanza.kind == Kind::Presence(PresenceType::Available)
-            && from.is_full()
-            && env.options.conference(from.domain().as_str()).is_some()
-            && self
-                .resources
-                .iter()
-                .any(|it| it.jid == *to && !it.directed.iter().any(is_in_room))
-    }
-
-    /// The other addresses in the same room that have directed presence of a client, oldest first.
-    fn other_nicknames(&self, sid: SessionId, occupant: &Jid) -> Vec<Jid> {
-        let is_in_room =
-            |jid: &Jid| jid.node() == occupant.node() && jid.domain() == occupant.domain();
-        let directed = self
-            .resource(sid)
-            .into_iter()
-            .flat_map(|resource| &resource.directed);
-        directed
-            .filter(|jid| *jid != occupant && is_in_room(jid))
-            .cloned()
-            .collect()
     }
 }

@@ -4,10 +4,11 @@
 
 use std::time::Duration;
 
-use jid::FullJid;
+use jid::{BareJid, FullJid};
 
-use super::{Resource, Session};
+use super::{Resource, Resources, Session};
 use crate::entities::machine::{ClusterTime, Env, Step};
+use crate::entities::sm_queue::SmQueue;
 use crate::model::sasl::device_passwords::id_of;
 use crate::xml::stream::{StreamCondition, StreamError};
 
@@ -47,14 +48,13 @@ impl Rank {
                 .is_some_and(|id| id_of(&resource.jid) != Some(id)),
             // A client without stream management is closing when its stream has ended.
             is_connected: resource.is_attached() && !resource.is_closing(),
-            has_pending_stanzas: managed
-                .is_some_and(|managed| managed.received() != managed.inbound_handled),
+            has_pending_stanzas: managed.is_some_and(SmQueue::has_pending_inbound),
             due: expiry.unwrap_or(silent_since),
         }
     }
 }
 
-impl Session {
+impl Resources {
     /// The session that must end before a client binds this name. Among sessions of equal rank it
     /// is the oldest. `None`: the account is below its limit, or the new session replaces an
     /// earlier one of its client.
@@ -62,30 +62,33 @@ impl Session {
     /// `is_inline` means that the client binds together with its login (XEP-0386).
     pub(super) fn eviction_candidate(
         &self,
+        account: &BareJid,
         name: Option<&str>,
         is_inline: bool,
         env: &Env<'_>,
     ) -> Option<&Resource> {
-        let replaces = |name: &str| {
-            self.resources
-                .iter()
-                .any(|it| it.is_replaced_by(name, is_inline))
-        };
-        if self.resources.len() < env.options.limits.resources_max || name.is_some_and(replaces) {
+        let replaces = |name: &str| self.iter().any(|it| it.is_replaced_by(name, is_inline));
+        if self.len() < env.options.limits.resources_max || name.is_some_and(replaces) {
             return None;
         }
 
-        let jid = name.and_then(|name| self.address.with_resource_str(name).ok());
+        let jid = name.and_then(|name| account.with_resource_str(name).ok());
         let device_password = jid.as_ref().and_then(|jid| id_of(jid));
-        self.resources
-            .iter()
+        self.iter()
             .min_by_key(|resource| Rank::of(resource, device_password, env.now))
     }
+}
 
+impl Session {
     /// Ends one session if the account has no room for `jid`. Its unacknowledged messages
     /// are delivered again.
     pub(super) fn evict_for(&mut self, jid: &FullJid, is_inline: bool, step: &mut Step<'_, Self>) {
-        let candidate = self.eviction_candidate(Some(jid.resource().as_str()), is_inline, step);
+        let candidate = self.resources.eviction_candidate(
+            &self.address,
+            Some(jid.resource().as_str()),
+            is_inline,
+            step,
+        );
         let Some(sid) = candidate.map(|resource| resource.sid) else {
             return;
         };

@@ -49,7 +49,7 @@ impl Session {
             .from
             .as_ref()
             .is_some_and(|from| from.is_full() && self.is_own(from));
-        !is_of_client || self.sid_of_sender(iq).is_some()
+        !is_of_client || self.resources.sid_of(iq.from.as_ref()).is_some()
     }
 
     /// Reverts a change of an open request. Returns `false` if a later change has superseded it.
@@ -89,7 +89,7 @@ impl Session {
             return step.refuse(iq, error);
         }
 
-        let sid = self.sid_of_sender(iq);
+        let sid = self.resources.sid_of(iq.from.as_ref());
         let mut cx = Cx::new(address_kind, self, sid, step);
         let intercepted = cx.step.features.intercept(&mut cx, iq);
 
@@ -134,13 +134,9 @@ impl Responder for Session {
     /// A request to a client of the account is delivered directly. The session answers requests for
     /// upload slots, because it has the quota.
     fn send_request(&mut self, iq: Stanza, step: &mut Step<'_, Self>) {
-        let own = self
-            .resources
-            .iter()
-            .find(|client| iq.to.as_ref().is_some_and(|to| client.jid == *to));
         let host = iq.to.as_ref().and_then(|to| step.options.host(to.as_str()));
 
-        match own.map(|client| client.sid) {
+        match self.resources.sid_of(iq.to.as_ref()) {
             Some(sid) => self.deliver(sid, iq, step),
             None if host == Some(HostKind::Upload) => self.answer(AddressKind::Upload, &iq, step),
             None => step.route(iq),

@@ -14,6 +14,7 @@ mod apply;
 mod archiving;
 pub mod attention;
 mod backlog;
+mod binding;
 pub mod bounces;
 pub(crate) mod budget;
 mod client;
@@ -91,7 +92,7 @@ pub use pacing::{ProbeScope, REPORT_ID};
 pub use presence::gone_presence;
 pub use queued_messages::QueuedMessages;
 pub use removal::Generation;
-pub use resources::Resource;
+pub use resources::{Resource, Resources};
 pub use roster::{Item, Roster};
 use transient::TransientState;
 pub use unloaded::Unloaded;
@@ -107,7 +108,7 @@ pub struct Session {
     /// Logged in by SASL ANONYMOUS: nothing of it is stored.
     pub anonymous: bool,
     /// Bound resources, oldest first.
-    pub resources: Vec<Resource>,
+    pub resources: Resources,
     /// The contacts of the account.
     pub roster: Roster,
     /// Requests for a subscription that the user has not answered, by contact (RFC 6121 §3.1.3).
@@ -227,7 +228,34 @@ pub(crate) fn state_kinds() -> Vec<StateKind> {
     kinds
 }
 
+/// Memory of nodes that counts as one record, in bytes.
+const RECORD_BYTES: usize = 64;
+
 impl Session {
+    /// Whether `jid` is an address of this account.
+    pub fn is_own(&self, jid: &Jid) -> bool {
+        pacing::belongs_to(jid, &self.address)
+    }
+
+    /// The number of records in the state of the account: contacts, and stanzas that clients have
+    /// not acknowledged. A service has the nodes of its users.
+    ///
+    /// The runtime uses this number as the size of the entity, for example to decide
+    /// whether to compress it.
+    pub fn records(&self) -> usize {
+        let unacked: usize = self
+            .resources
+            .queues()
+            .map(|managed| managed.queue.len())
+            .sum();
+        let nodes = self
+            .features
+            .get::<Nodes>()
+            .map_or(0, |nodes| nodes.memory() / RECORD_BYTES);
+
+        self.roster.len_max() + unacked + nodes
+    }
+
     /// Reads the account's record. Call it after the states of features are restored.
     fn restore_credentials(&mut self, account: &Reply) {
         let credentials = crate::model::accounts::stored::account(&self.address, account);
@@ -275,7 +303,7 @@ impl Machine for Session {
             address,
             exists: false,
             anonymous: false,
-            resources: vec![],
+            resources: Resources::default(),
             roster: Roster::default(),
             requests: BTreeMap::new(),
             offline: Offline::default(),
@@ -458,7 +486,7 @@ impl Machine for Session {
 
         // The former owner has sent offline messages that no client has confirmed. The connections
         // are asked for a report again. Without a client, the messages wait again.
-        if self.offline.is_unconfirmed() && !self.message_receivers().is_empty() {
+        if self.offline.is_unconfirmed() && !self.resources.message_receivers().is_empty() {
             self.await_written(self.offline.last_sent, step)
         } else {
             self.requeue_unconfirmed(step)

@@ -4,9 +4,9 @@
 use minidom::Element;
 use serde::{Deserialize, Serialize};
 
-use super::resources::BindRequest;
+use super::binding::BindRequest;
 use super::stream_management::{enabled, failed, parse_enable};
-use super::{Session, SmEvent};
+use super::{Resource, Session, SmEvent};
 use crate::base::write_queue::QueueState;
 use crate::entities::archive;
 use crate::entities::hooks::{AddressKind, Cx, FeatureChange, State};
@@ -110,17 +110,15 @@ impl Session {
     /// another random part.
     pub(super) fn end_previous_session(&mut self, sid: SessionId, step: &mut Step<'_, Self>) {
         let Some(name) = self
-            .resource(sid)
+            .resources
+            .get(sid)
             .map(|resource| resource.jid.resource().as_str())
         else {
             return;
         };
 
-        let same = self
-            .resources
-            .iter()
-            .filter(|other| other.sid != sid && other.is_of_client(name));
-        for sid in same.map(|other| other.sid).collect::<Vec<_>>() {
+        let is_same = |other: &Resource| other.sid != sid && other.is_of_client(name);
+        for sid in self.resources.sids_where(is_same) {
             let reason = "this client has connected again";
             self.end(
                 sid,

@@ -117,7 +117,11 @@ impl Session {
     /// become available later get newer messages.
     pub(super) fn deliver_offline(&mut self, step: &mut Step<'_, Self>) {
         if self.offline.count > 0 && !self.transient.delivery.is_active {
-            self.deliver_offline_to(self.message_receivers(), self.offline.id_last, step);
+            self.deliver_offline_to(
+                self.resources.message_receivers(),
+                self.offline.id_last,
+                step,
+            );
         }
     }
 
@@ -226,7 +230,7 @@ impl Session {
     /// A page could not be read. In a long outage, the messages that are still in memory
     /// are delivered first.
     fn page_failed(&mut self, step: &mut Step<'_, Self>) {
-        let readers = self.message_receivers();
+        let readers = self.resources.message_receivers();
         let delivery = &mut self.transient.delivery;
         delivery.is_active = false;
 
@@ -268,7 +272,7 @@ impl Session {
         self.transient.delivery.is_active = false;
         self.transient.delivery.retry_at = None;
 
-        let all = self.message_receivers();
+        let all = self.resources.message_receivers();
         let first: Vec<SessionId> = first.into_iter().filter(|sid| all.contains(sid)).collect();
         if first.is_empty() || self.offline.last_sent != after {
             return self.deliver_offline(step); // the readers or the position changed during the query
@@ -300,7 +304,8 @@ impl Session {
     /// Whether a client has read most of its messages.
     fn has_small_backlog(&self, sid: SessionId) -> bool {
         let managed = self
-            .resource(sid)
+            .resources
+            .get(sid)
             .and_then(|resource| resource.managed.as_ref());
         managed.map_or(self.transient.delivery.bytes, |managed| managed.bytes) < AHEAD_BYTES
     }
@@ -318,7 +323,7 @@ impl Session {
         self.transient.delivery.bytes += bytes;
         self.transient.delivery.message_bytes = (bytes / messages.len()).max(1);
 
-        let all = self.message_receivers();
+        let all = self.resources.message_receivers();
         for (id, text) in messages {
             if self.transient.delivery.removed.contains(id) {
                 continue;
@@ -346,8 +351,8 @@ impl Session {
     /// Requests a report from the connections of all readers when the messages up to
     /// that id are written.
     pub(super) fn await_written(&mut self, id: u64, step: &mut Step<'_, Self>) {
-        for sid in self.message_receivers() {
-            let Some(resource) = self.resource(sid) else {
+        for sid in self.resources.message_receivers() {
+            let Some(resource) = self.resources.get(sid) else {
                 continue;
             };
 
@@ -419,7 +424,8 @@ impl Session {
 
         if let Some(PausedDelivery { mut first, until }) = self.transient.delivery.paused.take() {
             first.retain(|sid| {
-                self.resource(*sid)
+                self.resources
+                    .get(*sid)
                     .is_some_and(super::Resource::wants_messages)
             });
             if first.is_empty() {
@@ -434,8 +440,9 @@ impl Session {
     /// Whether a client may still confirm messages.
     fn is_awaited(&self) -> bool {
         let confirmed = self.offline.confirmed;
-        let is_there =
-            |report: &AwaitedReport| report.id > confirmed && self.resource(report.sid).is_some();
+        let is_there = |report: &AwaitedReport| {
+            report.id > confirmed && self.resources.get(report.sid).is_some()
+        };
         let holds = |resource: &super::Resource| {
             let managed = resource.managed.as_ref();
             managed.is_some_and(|managed| {
@@ -471,21 +478,13 @@ impl Session {
     /// there (XEP-0386 §3.2).
     fn is_in_announced_archive(&self, sid: SessionId, message: &Stanza) -> bool {
         let part = self
-            .resource(sid)
+            .resources
+            .get(sid)
             .and_then(|client| client.features.get::<ReadsArchive>());
         let Some(&ReadsArchive(first, last)) = part else {
             return false;
         };
 
         archive::id_in(message, &self.address).is_some_and(|id| (first..=last).contains(&id))
-    }
-
-    /// The clients that get stored messages.
-    pub(super) fn message_receivers(&self) -> Vec<SessionId> {
-        self.resources
-            .iter()
-            .filter(|resource| resource.wants_messages())
-            .map(|resource| resource.sid)
-            .collect()
     }
 }

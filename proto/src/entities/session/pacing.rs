@@ -20,7 +20,7 @@ mod window;
 use jid::{BareJid, Jid};
 
 use super::client::verb;
-use super::{Change, Resource, Session};
+use super::{Change, Resource, Resources, Session};
 use crate::entities::hooks::FeatureChange;
 use crate::entities::machine::{ClusterTime, Env, Machine, SessionId, Step, ToSocket};
 use crate::ns;
@@ -74,6 +74,28 @@ pub(super) fn belongs_to(jid: &Jid, bare: &BareJid) -> bool {
         .is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
+impl Resources {
+    fn deferred(&self, sid: SessionId) -> Option<&DeferredWork> {
+        self.get(sid)?.features.get()
+    }
+
+    /// Whether the client has a deferred presence that changes its availability.
+    pub(super) fn has_deferred_broadcast(&self, sid: SessionId) -> bool {
+        let Some(deferred) = self.deferred(sid) else {
+            return false;
+        };
+
+        (0..deferred.stanzas.len())
+            .filter_map(|index| deferred.stanza(index))
+            .any(|stanza| {
+                matches!(
+                    stanza.kind,
+                    Kind::Presence(PresenceType::Available | PresenceType::Unavailable)
+                ) && stanza.to.is_none()
+            })
+    }
+}
+
 /// Stanzas of clients.
 impl Session {
     /// Returns a client's stanza if it can be handled now. Otherwise the stanza waits, or is
@@ -101,6 +123,7 @@ impl Session {
         let is_in_debt = self.is_far_over_budget(sid, &stanza, step);
         let waits = is_in_debt
             || self
+                .resources
                 .deferred(sid)
                 .is_some_and(|deferred| deferred.precedes(&stanza, is_bulk))
             || is_bulk
@@ -188,6 +211,7 @@ impl Session {
     fn flush_deferred_join(&mut self, sid: SessionId, message: &Stanza, step: &mut Step<'_, Self>) {
         let Some(to) = &message.to else { return };
         while let Some(index) = self
+            .resources
             .deferred(sid)
             .and_then(|deferred| deferred.first_up_to_join(to))
         {
@@ -201,6 +225,7 @@ impl Session {
     /// to the rate limits, applies the filters, and routes or answers it. It can still be refused.
     fn handle_deferred(&mut self, sid: SessionId, index: usize, step: &mut Step<'_, Self>) {
         let stanza = self
+            .resources
             .deferred(sid)
             .and_then(|deferred| deferred.stanza(index));
 
@@ -243,7 +268,7 @@ impl Session {
 
     /// Removes the deferred stanzas of a client, and returns them.
     fn take_deferred(&mut self, sid: SessionId, step: &mut Step<'_, Self>) -> Vec<Stanza> {
-        let Some(deferred) = self.deferred(sid) else {
+        let Some(deferred) = self.resources.deferred(sid) else {
             return vec![];
         };
 
@@ -292,8 +317,8 @@ impl Session {
             self.release_contacts(sid, step);
             self.release_probes(sid, step);
 
-            let is_bound = self.resource(sid).is_some();
-            let has_work = self.deferred(sid).is_some();
+            let is_bound = self.resources.get(sid).is_some();
+            let has_work = self.resources.deferred(sid).is_some();
             // The window is removed if its session has ended, or if it has neither open requests
             // nor deferred work.
             self.transient.windows.end_release(sid, is_bound, has_work);
@@ -318,6 +343,7 @@ impl Session {
     /// for work allow it.
     fn release_stanzas(&mut self, sid: SessionId, step: &mut Step<'_, Self>) {
         while self
+            .resources
             .deferred(sid)
             .is_some_and(|deferred| !deferred.stanzas.is_empty())
         {
@@ -329,7 +355,10 @@ impl Session {
                 return;
             }
 
-            let next = self.deferred(sid).and_then(|deferred| deferred.stanza(0));
+            let next = self
+                .resources
+                .deferred(sid)
+                .and_then(|deferred| deferred.stanza(0));
             // `work_delay` is the time until the account's budget can pay for the stanza. After a
             // delay, the next turn of the loop sets the timer and returns.
             match next
@@ -360,13 +389,13 @@ impl Session {
     fn has_read_enough(&mut self, sid: SessionId, step: &mut Step<'_, Self>) -> bool {
         let Some(Resource {
             socket, managed, ..
-        }) = self.resource(sid)
+        }) = self.resources.get(sid)
         else {
             return false;
         };
 
         if let Some(managed) = managed {
-            return managed.bytes <= self.unacked_bytes_max(step) / UNACKED_DIVISOR;
+            return managed.bytes <= self.resources.unacked_bytes_max(step) / UNACKED_DIVISOR;
         }
 
         let socket = *socket;
@@ -383,26 +412,6 @@ impl Session {
             step.socket(socket, ToSocket::ReportWritten(REPORT_ID));
         }
         false
-    }
-
-    /// Whether the client has a deferred presence that changes its availability.
-    pub(super) fn has_deferred_broadcast(&self, sid: SessionId) -> bool {
-        let Some(deferred) = self.deferred(sid) else {
-            return false;
-        };
-
-        (0..deferred.stanzas.len())
-            .filter_map(|index| deferred.stanza(index))
-            .any(|stanza| {
-                matches!(
-                    stanza.kind,
-                    Kind::Presence(PresenceType::Available | PresenceType::Unavailable)
-                ) && stanza.to.is_none()
-            })
-    }
-
-    fn deferred(&self, sid: SessionId) -> Option<&DeferredWork> {
-        self.resource(sid)?.features.get()
     }
 
     fn change_deferred(

@@ -56,7 +56,8 @@ impl Session {
     fn broadcast_available(&mut self, sid: SessionId, stanza: Stanza, step: &mut Step<'_, Self>) {
         let priority = priority(&stanza);
         let is_initial = self
-            .resource(sid)
+            .resources
+            .get(sid)
             .is_some_and(|resource| !resource.is_available());
 
         self.commit(
@@ -98,7 +99,10 @@ impl Session {
     /// children, so its verdict is ignored.
     pub(super) fn probe_of(&mut self, sid: SessionId, step: &mut Step<'_, Self>) -> Stanza {
         let mut probe = Stanza::presence(PresenceType::Probe);
-        probe.from = self.resource(sid).map(|client| client.jid.clone().into());
+        probe.from = self
+            .resources
+            .get(sid)
+            .map(|client| client.jid.clone().into());
 
         let mut cx = Cx {
             sid: Some(sid),
@@ -120,7 +124,7 @@ impl Session {
         by_itself: bool,
         step: &mut Step<'_, Self>,
     ) {
-        let Some(resource) = self.resource(sid) else {
+        let Some(resource) = self.resources.get(sid) else {
             return;
         };
 
@@ -177,7 +181,7 @@ impl Session {
         self.finish_deferred(sid, step);
         self.notify_features(Some(sid), &Event::Closing, step);
 
-        let Some(resource) = self.resource(sid) else {
+        let Some(resource) = self.resources.get(sid) else {
             return;
         };
         if resource.is_available() || !resource.directed.is_empty() {
@@ -187,7 +191,8 @@ impl Session {
         }
 
         let managed = self
-            .resource(sid)
+            .resources
+            .get(sid)
             .and_then(|resource| resource.managed.as_ref());
         let unacked = managed
             .map(|managed| managed.queue.iter().cloned().collect())
@@ -227,7 +232,7 @@ impl Session {
         // After a network failure between sites, a room sends a special probe to ask whether its
         // occupant is still there.
         if is_check(probe) && step.options.conference(from.domain().as_str()).is_some() {
-            return self.answer_room_check(from, to, step);
+            return self.resources.answer_room_check(from, to, step);
         }
 
         if !self.exists || !self.receives_broadcasts(from) {
@@ -240,6 +245,7 @@ impl Session {
                 .is_none_or(|name| resource.jid.resource() == name)
         };
         let mut presences: Vec<_> = self
+            .resources
             .available()
             .filter(asked)
             .filter_map(|resource| resource.presence.clone())
@@ -288,6 +294,7 @@ impl Session {
         }
 
         for presence in self
+            .resources
             .available()
             .filter_map(|resource| resource.presence.clone())
         {
@@ -298,7 +305,7 @@ impl Session {
     /// Sends a contact unavailable presence for all resources, after the end of a
     /// subscription (§3.2.2).
     pub fn send_unavailable_to(&mut self, contact: &Jid, step: &mut Step<'_, Self>) {
-        for resource in self.available() {
+        for resource in self.resources.available() {
             let gone = Stanza::presence(PresenceType::Unavailable).with_from(resource.jid.clone());
             step.route(gone.with_to(contact.clone()));
         }
@@ -339,6 +346,7 @@ impl Session {
         step: &mut Step<'_, Self>,
     ) {
         let own: Vec<_> = self
+            .resources
             .available()
             .filter(|resource| Some(resource.sid) != without)
             .map(|resource| (resource.sid, resource.jid.clone()))
@@ -351,11 +359,12 @@ impl Session {
 
     /// Delivers the presence of the account's other resources to a new resource.
     fn send_own_presences(&mut self, sid: SessionId, step: &mut Step<'_, Self>) {
-        let Some(me) = self.resource(sid).map(|resource| resource.jid.clone()) else {
+        let Some(me) = self.resources.get(sid).map(|resource| resource.jid.clone()) else {
             return;
         };
 
         let others: Vec<_> = self
+            .resources
             .available()
             .filter(|resource| resource.sid != sid)
             .filter_map(|resource| resource.presence.clone())

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::Session;
+use super::{Resource, Session};
 use crate::entities::machine::{Clocks, ClusterTime};
 use crate::stanza::Kind;
 
@@ -35,11 +35,7 @@ impl Session {
 
         // Only a client with stream management has a queue, oldest stanza first. A message counts
         // once for each client that has it queued.
-        for managed in self
-            .resources
-            .iter()
-            .filter_map(|resource| resource.managed.as_ref())
-        {
+        for managed in self.resources.queues() {
             let is_late = |at: ClusterTime| at.after(IN_FLIGHT) <= clocks.now;
             let late = managed
                 .queue
@@ -56,12 +52,7 @@ impl Session {
             jid: self.address.to_string(),
             messages,
             since: clocks.date_of(since).0 / 1_000,
-            connected: self.resources.iter().any(|resource| {
-                resource
-                    .managed
-                    .as_ref()
-                    .is_none_or(|managed| managed.is_attached())
-            }),
+            connected: self.resources.iter().any(Resource::is_attached),
         })
     }
 }

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Change, Session};
 use crate::entities::hooks::{Cx, Event, FeatureChange, State, States};
-use crate::entities::machine::{Machine, SessionId, SocketId, Step, ToSocket};
+use crate::entities::machine::{Machine, SocketId, Step, ToSocket};
 use crate::entities::pubsub::{self, Nodes};
 use crate::model::accounts::{PendingOrder, Revocation, records, references};
 use crate::model::sasl::Credentials;
@@ -78,7 +78,7 @@ impl Session {
         let clients = self
             .resources
             .iter()
-            .filter_map(|resource| self.managed(resource.sid));
+            .filter_map(|resource| self.resources.managed(resource.sid));
         clients
             .filter(|(_, managed)| managed.is_attached() && !managed.queue.is_empty())
             // For a client with stream management, the connection turns `ReportWritten`
@@ -95,10 +95,11 @@ impl Session {
             "this account is reloaded; please connect again",
         );
 
-        for sid in self.sids() {
+        for sid in self.resources.sids() {
             self.refuse_deferred(sid, step);
             // The client cannot resume, so it must learn now which stanzas it need not repeat.
             if let Some((socket, managed)) = self
+                .resources
                 .managed(sid)
                 .filter(|(_, managed)| managed.is_attached())
             {
@@ -127,7 +128,7 @@ impl Session {
 
     /// Ends all sessions with this text, and makes the sleeping devices leave their rooms.
     pub(super) fn end_suspended(&mut self, text: &str, step: &mut Step<'_, Self>) {
-        for sid in self.sids() {
+        for sid in self.resources.sids() {
             self.refuse_deferred(sid, step);
             self.end(
                 sid,
@@ -163,9 +164,10 @@ impl Session {
     fn end_revoked(&mut self, revocation: &Revocation, step: &mut Step<'_, Self>) {
         let reason = StreamError::with_text(StreamCondition::NotAuthorized, "please log in again");
 
-        for sid in self.sids() {
+        for sid in self.resources.sids() {
             if self
-                .resource(sid)
+                .resources
+                .get(sid)
                 // A revocation can be limited to one device, and can spare one session or the
                 // sessions that began after it.
                 .is_some_and(|client| client.is_revoked_by(revocation, step.date))
@@ -193,7 +195,7 @@ impl Session {
 
     /// An administrator ends the session of one client (XEP-0133 §4.5).
     pub(super) fn end_resource(&mut self, name: &str, step: &mut Step<'_, Self>) {
-        if let Some(sid) = self.resource_named(name).map(|resource| resource.sid) {
+        if let Some(sid) = self.resources.named(name).map(|resource| resource.sid) {
             let reason = "this session was ended by its user or by an administrator";
             self.end(
                 sid,
@@ -215,7 +217,7 @@ impl Session {
             StreamCondition::NotAuthorized,
             "this account does not exist any more",
         );
-        for sid in self.sids() {
+        for sid in self.resources.sids() {
             self.refuse_deferred(sid, step);
             self.end(sid, reason.clone(), step);
         }
@@ -280,9 +282,5 @@ impl Session {
         step.persist(writes);
         // This change resets the state in memory to that of an account that does not exist.
         self.commit(Change::Removed, step);
-    }
-
-    pub(super) fn sids(&self) -> Vec<SessionId> {
-        self.resources.iter().map(|resource| resource.sid).collect()
     }
 }

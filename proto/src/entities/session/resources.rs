@@ -1,23 +1,15 @@
-//! Bound resources (RFC 6120 §7).
+//! The bound resources of an account (RFC 6120 §7). `binding.rs` adds and ends them.
+
+use std::ops::Deref;
 
 use jid::{FullJid, Jid};
 use serde::{Deserialize, Serialize};
 
-use super::pacing::belongs_to;
-use super::{Change, Session, stream_management};
-use crate::base::write_queue::QueueState;
-use crate::entities::hooks::{Event, States};
-use crate::entities::machine::{
-    Env, Machine, SessionId, SessionRequest, SocketId, Step, Timestamp, ToSocket, store_error,
-};
-use crate::entities::pubsub::Nodes;
-use crate::entities::sm_queue::{SmQueue, is_ahead};
-use crate::model::accounts::{AccountQuery, Revocation};
-use crate::stanza::{Condition, Stanza, StanzaError};
-use crate::xml::stream::{StreamCondition, StreamError};
-
-/// Memory of nodes that counts as one record, in bytes.
-const RECORD_BYTES: usize = 64;
+use crate::entities::hooks::States;
+use crate::entities::machine::{SessionId, SocketId, Timestamp};
+use crate::entities::sm_queue::SmQueue;
+use crate::model::accounts::Revocation;
+use crate::stanza::Stanza;
 
 /// A bound resource.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -41,37 +33,6 @@ pub struct Resource {
     pub managed: Option<Box<SmQueue>>,
     /// The state of features for this resource.
     pub features: States,
-}
-
-impl Session {
-    /// The number of records in the state of the account: contacts, and stanzas that clients have
-    /// not acknowledged. A service has the nodes of its users.
-    ///
-    /// The runtime uses this number as the size of the entity, for example to decide
-    /// whether to compress it.
-    pub fn records(&self) -> usize {
-        let managed = self
-            .resources
-            .iter()
-            .filter_map(|resource| resource.managed.as_ref());
-        let unacked: usize = managed.map(|managed| managed.queue.len()).sum();
-        let nodes = self
-            .features
-            .get::<Nodes>()
-            .map_or(0, |nodes| nodes.memory() / RECORD_BYTES);
-
-        self.roster.len_max() + unacked + nodes
-    }
-}
-
-/// The parameters of a request to bind a resource.
-pub(super) struct BindRequest {
-    pub(super) resource: Option<String>,
-    pub(super) anonymous: bool,
-    /// The requests that the client sent with its login.
-    pub(super) inline: Option<Box<str>>,
-    /// The id of the oldest archived message, for the answer to an inline request.
-    pub(super) oldest: Option<u64>,
 }
 
 impl Resource {
@@ -104,282 +65,138 @@ impl Resource {
     }
 }
 
-impl Session {
+/// The bound resources of an account, oldest first. Only the session can change them.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct Resources(Vec<Resource>);
+
+impl Deref for Resources {
+    type Target = [Resource];
+
+    #[inline]
+    fn deref(&self) -> &[Resource] {
+        &self.0
+    }
+}
+
+impl Resources {
     /// The resource with that session number.
-    pub fn resource(&self, sid: SessionId) -> Option<&Resource> {
-        self.resources.iter().find(|resource| resource.sid == sid)
+    pub fn get(&self, sid: SessionId) -> Option<&Resource> {
+        self.iter().find(|resource| resource.sid == sid)
     }
 
     /// The resource with that normalised name (RFC 7622 §3.4).
-    pub fn resource_named(&self, name: &str) -> Option<&Resource> {
-        self.resources
-            .iter()
+    pub fn named(&self, name: &str) -> Option<&Resource> {
+        self.iter()
             .find(|resource| resource.jid.resource().as_str() == name)
+    }
+
+    /// The resource with that full address.
+    pub(super) fn with_jid(&self, jid: &Jid) -> Option<&Resource> {
+        self.iter().find(|resource| resource.jid == *jid)
+    }
+
+    /// The resource that has, or last had, this connection.
+    pub(super) fn on_socket(&self, socket: SocketId) -> Option<&Resource> {
+        self.iter().find(|resource| resource.socket == socket)
+    }
+
+    /// The session that the `from` or the `to` of a stanza names, if it belongs to this account.
+    pub(super) fn sid_of(&self, jid: Option<&Jid>) -> Option<SessionId> {
+        self.with_jid(jid?).map(|resource| resource.sid)
     }
 
     /// The available resources, oldest first.
     pub fn available(&self) -> impl Iterator<Item = &Resource> {
-        self.resources
-            .iter()
-            .filter(|resource| resource.is_available())
+        self.iter().filter(|resource| resource.is_available())
     }
 
-    /// Whether `jid` is an address of this account.
-    pub fn is_own(&self, jid: &Jid) -> bool {
-        belongs_to(jid, &self.address)
+    /// The numbers of all sessions. The list is a copy, so the caller can end sessions in a loop.
+    pub(super) fn sids(&self) -> Vec<SessionId> {
+        self.iter().map(|resource| resource.sid).collect()
+    }
+
+    /// As [`Self::sids`], for the selected resources.
+    pub(super) fn sids_where(&self, is_selected: impl Fn(&Resource) -> bool) -> Vec<SessionId> {
+        let selected = self.iter().filter(|resource| is_selected(resource));
+        selected.map(|resource| resource.sid).collect()
+    }
+
+    /// The clients that get stored messages.
+    pub(super) fn message_receivers(&self) -> Vec<SessionId> {
+        self.sids_where(Resource::wants_messages)
+    }
+
+    /// The connection and the queue of a session, if it has stream management.
+    pub(super) fn managed(&self, sid: SessionId) -> Option<(SocketId, &SmQueue)> {
+        let resource = self.get(sid)?;
+        Some((resource.socket, resource.managed.as_deref()?))
+    }
+
+    /// The queues of the managed clients.
+    pub(super) fn queues(&self) -> impl Iterator<Item = &SmQueue> {
+        self.iter()
+            .filter_map(|resource| resource.managed.as_deref())
     }
 }
 
-/// Binding of resources.
-impl Session {
-    /// A connection has logged in and requests a session. If another connection has that session,
-    /// the requesting connection must first confirm that it is still open. Requests can be delayed,
-    /// so the client may have reconnected through another node since.
-    ///
-    /// The connection gets `HeldBy` with the other connection. It confirms by sending its request
-    /// again, with that connection in `instead_of`.
-    pub(super) fn handle_session_request(
+/// Changes. A step reaches them through a [`Change`](super::Change), except for the parts of a
+/// queue that are not replicated.
+impl Resources {
+    pub(super) fn add(&mut self, resource: Resource) {
+        // Most accounts have one resource. The default capacity of four would take an
+        // eighth of the memory of an idle session.
+        self.0.reserve_exact(1);
+        self.0.push(resource);
+    }
+
+    pub(super) fn remove(&mut self, sid: SessionId) {
+        self.0.retain(|resource| resource.sid != sid);
+    }
+
+    pub(super) fn clear(&mut self) {
+        self.0.clear();
+    }
+
+    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Resource> {
+        self.0.iter_mut()
+    }
+
+    /// Runs `change` on a resource, unless its session is gone.
+    pub(super) fn update(&mut self, sid: SessionId, change: impl FnOnce(&mut Resource)) {
+        if let Some(resource) = self.0.iter_mut().find(|resource| resource.sid == sid) {
+            change(resource);
+        }
+    }
+
+    /// As [`Self::managed`], for changing the queue.
+    pub(super) fn managed_mut(&mut self, sid: SessionId) -> Option<(SocketId, &mut SmQueue)> {
+        let resource = self.0.iter_mut().find(|resource| resource.sid == sid)?;
+        Some((resource.socket, resource.managed.as_deref_mut()?))
+    }
+
+    /// Runs `change` on the queue of a managed client. Returns the default value if the session is
+    /// gone or has no stream management.
+    pub(super) fn update_queue<T: Default>(
         &mut self,
-        socket: SocketId,
-        ask: SessionRequest,
-        instead_of: Option<SocketId>,
-        step: &mut Step<'_, Self>,
-    ) {
-        let unconfirmed = self
-            .holder(&ask, step)
-            .filter(|holder| instead_of != Some(*holder));
-        // Shortly after a failover, the old connection may still repeat stanzas to its session. The
-        // request gets `HeldBy` then, even if it was confirmed.
-        if let Some(holder) = self
-            .repeating_holder(&ask, step)
-            .or(unconfirmed)
-            .filter(|it| *it != socket)
-        {
-            return step.socket(socket, ToSocket::HeldBy(holder));
-        }
-
-        match ask {
-            // A new session is refused while the queue of writes to the store, or a queue of events
-            // for external receivers, cannot take its writes.
-            SessionRequest::Bind { .. }
-                if step.queue == QueueState::Overfull
-                    || !crate::entities::events::admits_login(&self.address, step.options) =>
-            {
-                let text =
-                    "The server has no capacity for a new session now. Please try again later.";
-                step.socket(
-                    socket,
-                    ToSocket::Refused(Condition::ResourceConstraint.text(text)),
-                );
-            }
-            SessionRequest::Bind {
-                resource,
-                anonymous,
-                inline,
-            } => {
-                let request = BindRequest {
-                    resource,
-                    anonymous,
-                    inline,
-                    oldest: None,
-                };
-
-                // A client that binds with its login (XEP-0386) is told the range of its archive,
-                // which needs a query first.
-                if request.inline.is_some() {
-                    self.bind_inline(socket, request, step)
-                } else {
-                    self.bind(socket, request, step)
-                }
-            }
-            SessionRequest::Resume { id, h } => self.resume(socket, &id, h, step),
-            SessionRequest::Server(_) | SessionRequest::Component => {
-                refuse(socket, Condition::NotAllowed, step)
-            }
-        }
-    }
-
-    /// The connection that has the requested session, or whose session the request would evict.
-    fn holder(&self, ask: &SessionRequest, env: &Env<'_>) -> Option<SocketId> {
-        let holder = match ask {
-            SessionRequest::Bind {
-                resource, inline, ..
-            } => {
-                let name = resource.as_deref();
-                let evicted = self.eviction_candidate(name, inline.is_some(), env);
-                name.and_then(|name| self.resource_named(name))
-                    .or(evicted.filter(|it| it.is_attached()))
-            }
-            // A session without a connection needs no confirmation, unless the request is outdated:
-            // its client has since acknowledged more stanzas than `h`.
-            SessionRequest::Resume { id, h } => stream_management::parse_resumption_id(id)
-                .and_then(|(sid, _)| self.resource(sid))
-                .filter(|it| {
-                    let managed = it.managed.as_ref();
-                    managed.is_some_and(|managed| {
-                        managed.is_attached() || is_ahead(managed.acked(), *h)
-                    })
-                }),
-            SessionRequest::Server(_) | SessionRequest::Component => None,
-        };
-
-        holder.map(|resource| resource.socket)
-    }
-
-    /// Binds a resource for a connection, or refuses if the account does not exist. A repeated
-    /// request gets the same answer again.
-    pub(super) fn bind(
-        &mut self,
-        socket: SocketId,
-        request: BindRequest,
-        step: &mut Step<'_, Self>,
-    ) {
-        // The connection has asked before, and the answer was lost with a node.
-        if let Some(resource) = self
-            .resources
-            .iter()
-            .find(|resource| resource.socket == socket)
-        {
-            let sid = resource.sid;
-            let jid = resource.jid.clone();
-            return self.confirm_bind(socket, sid, jid, &request, step);
-        }
-
-        let name = request.resource.as_deref();
-        if self.exists || request.anonymous {
-            return match self.choose_jid(name, step) {
-                Ok(jid) => self.add_resource(jid, socket, &request, step),
-                Err(error) => refuse(socket, error, step),
-            };
-        }
-
-        // The client has logged in, so the account may have been created after this
-        // machine was loaded.
-        step.query(
-            AccountQuery::state(&self.address),
-            move |session, reply, step| match reply {
-                Ok(Some(credentials)) => {
-                    session.created(&credentials, step);
-                    session.bind(socket, request, step);
-                }
-                Ok(_) => {
-                    let text = "This account does not exist any more.";
-                    refuse(socket, Condition::NotAllowed.text(text), step);
-                }
-                Err(error) => refuse(socket, store_error(&error), step),
-            },
-        );
-    }
-
-    /// The full JID that the client requested, or a generated one.
-    fn choose_jid(&self, request: Option<&str>, env: &Env<'_>) -> Result<FullJid, StanzaError> {
-        match request.filter(|request| !request.is_empty()) {
-            Some(request) => self
-                .address
-                .with_resource_str(request)
-                .map_err(|_| Condition::BadRequest.text("This cannot be the name of a resource.")),
-            None => {
-                let name = format!("{:016x}", env.random);
-                self.address
-                    .with_resource_str(&name)
-                    .map_err(|_| Condition::InternalServerError.into())
-            }
-        }
-    }
-
-    /// Creates the session for `jid` and confirms it to the connection. Sessions that it evicts or
-    /// replaces end first.
-    fn add_resource(
-        &mut self,
-        jid: FullJid,
-        socket: SocketId,
-        request: &BindRequest,
-        step: &mut Step<'_, Self>,
-    ) {
-        // If the account has the maximum number of sessions, one of them ends.
-        self.evict_for(&jid, request.inline.is_some(), step);
-
-        // The new session replaces an old one with the same resource (RFC 6120 §7.7.2.2).
-        let old = self
-            .resources
-            .iter()
-            .find(|resource| resource.jid == jid)
-            .map(|resource| resource.sid);
-        if let Some(old) = old {
-            let reason = "another client of yours has connected with the same name";
-            self.end(
-                old,
-                StreamError::with_text(StreamCondition::Conflict, reason),
-                step,
-            );
-        }
-
-        // Session numbers rise over all owners of the account. So a late input for an old session
-        // never matches a new one.
-        let sid = self.sid_last.next_at(step.date.0);
-        let resource = Resource {
-            sid,
-            jid: jid.clone(),
-            socket,
-            presence: None,
-            priority: 0,
-            interested: false,
-            directed: vec![],
-            managed: None,
-            features: States::default(),
-        };
-
-        self.commit(Change::Bound(resource, request.anonymous), step);
-        // The roster gets the current contacts of shared groups before the client can ask for it.
-        self.follow_groups(step);
-        self.confirm_bind(socket, sid, jid, request, step);
-        // A client that binds with its login gets a new resource name each time, so the check above
-        // does not find its former session.
-        if request.inline.is_some() {
-            self.end_previous_session(sid, step);
-        }
-
-        self.notify_features(Some(sid), &Event::Bound, step);
-    }
-
-    /// Tells the connection its session, with the answers to the requests that came with the login.
-    ///
-    /// If the connection repeats its bind request, `negotiate` executes these requests again for
-    /// the existing session. That is safe: stream management keeps its queue and its resumption id,
-    /// and the other requests set the same values again. The range of the archive is computed
-    /// again, so it can include newer messages.
-    fn confirm_bind(
-        &mut self,
-        socket: SocketId,
         sid: SessionId,
-        jid: FullJid,
-        request: &BindRequest,
-        step: &mut Step<'_, Self>,
-    ) {
-        let inline = request
-            .inline
-            .as_ref()
-            .map(|requests| self.negotiate(sid, requests, request.oldest, step));
-        step.socket(socket, ToSocket::Bound { sid, jid, inline });
+        change: impl FnOnce(&mut SmQueue) -> T,
+    ) -> T {
+        self.managed_mut(sid)
+            .map(|(_, managed)| change(managed))
+            .unwrap_or_default()
     }
 
-    /// Ends one stream and releases its resource.
-    ///
-    /// The session cannot be resumed. `close` sends its unavailable presence, and delivers its
-    /// unacknowledged messages again.
-    pub(super) fn end(&mut self, sid: SessionId, reason: StreamError, step: &mut Step<'_, Self>) {
-        let Some(resource) = self.resource(sid) else {
+    /// Records in all queues that one client has received these shared messages. The other copies
+    /// are then not delivered again when their sessions end.
+    pub(super) fn mark_read(&mut self, mut shares: Vec<u64>) {
+        if shares.is_empty() {
             return;
-        };
-
-        if resource.is_attached() {
-            step.socket(resource.socket, ToSocket::End(reason));
         }
 
-        self.close(sid, step);
+        shares.sort_unstable();
+        for managed in self.iter_mut().filter_map(|it| it.managed.as_mut()) {
+            managed.mark_delivered_elsewhere(&shares);
+        }
     }
-}
-
-fn refuse(socket: SocketId, error: impl Into<StanzaError>, step: &mut Step<'_, Session>) {
-    step.socket(socket, ToSocket::Refused(error.into()));
 }

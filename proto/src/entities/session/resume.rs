@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use super::closing::Closing;
 use super::stream_management::{self, ExpiredResource, GUEST_SEPARATOR};
-use super::{Change, Session, pacing};
+use super::{Change, Resources, Session, pacing};
 use crate::entities::hooks::{Event, FeatureChange, Responder};
 use crate::entities::machine::{
     ClusterTime, Incarnation, Machine, SessionId, SmEvent, SocketId, Step, Timestamp, ToSocket,
@@ -33,6 +33,21 @@ const GUEST_SECONDS_MAX: u32 = 120;
 /// The extension for a session whose stanzas are not stored yet.
 const UNSTORED_TIME_MAX: Duration = Duration::from_secs(6 * 60 * 60);
 
+impl Resources {
+    /// The sessions without a connection. A session whose stanzas wait for the store expires later,
+    /// because its client would send them again in a new session.
+    fn detached(&self) -> impl Iterator<Item = (SessionId, Detached)> {
+        self.iter().filter_map(|resource| {
+            let managed = resource.managed.as_ref()?;
+            let mut detached = managed.detached?;
+            if managed.has_pending_inbound() {
+                detached.until = detached.until.after(UNSTORED_TIME_MAX);
+            }
+            Some((resource.sid, detached))
+        })
+    }
+}
+
 impl Session {
     /// Handles an event of a managed client in the order of its stanzas.
     pub(super) fn handle_sm_event(
@@ -44,7 +59,8 @@ impl Session {
     ) {
         // An event of a connection that no longer has the session is ignored.
         let Some(resource) = self
-            .resource(sid)
+            .resources
+            .get(sid)
             .filter(|resource| resource.socket == socket)
         else {
             return;
@@ -90,14 +106,7 @@ impl Session {
 
     /// Handles a stanza, an acknowledgement, or a request for one, from a connected managed client.
     fn handle_managed_event(&mut self, sid: SessionId, event: SmEvent, step: &mut Step<'_, Self>) {
-        let Some(resource) = self
-            .resources
-            .iter_mut()
-            .find(|resource| resource.sid == sid)
-        else {
-            return;
-        };
-        let (socket, Some(managed)) = (resource.socket, &mut resource.managed) else {
+        let Some((socket, managed)) = self.resources.managed_mut(sid) else {
             return;
         };
 
@@ -133,6 +142,7 @@ impl Session {
     /// their effects are safe.
     pub fn mark_handled(&mut self, sid: SessionId, number: u32, step: &mut Step<'_, Self>) {
         if self
+            .resources
             .managed(sid)
             .is_some_and(|(_, managed)| managed.can_count(number))
         {
@@ -154,7 +164,8 @@ impl Session {
         step: &mut Step<'_, Self>,
     ) {
         let resource = self
-            .resource(sid)
+            .resources
+            .get(sid)
             .filter(|resource| resource.socket == socket);
 
         let continues = resource.is_some_and(|resource| match &resource.managed {
@@ -176,7 +187,7 @@ impl Session {
         max: Option<u32>,
         step: &mut Step<'_, Self>,
     ) -> Option<ToSocket> {
-        if let Some(managed) = &self.resource(sid)?.managed {
+        if let Some(managed) = &self.resources.get(sid)?.managed {
             return Some(self.enabled(sid, managed, step));
         }
 
@@ -227,7 +238,7 @@ impl Session {
     /// Handles a client's acknowledgement of the stanzas up to `h`. An `h` above the number of sent
     /// stanzas ends the session.
     fn acked(&mut self, sid: SessionId, h: u32, step: &mut Step<'_, Self>) {
-        let Some((socket, managed)) = self.managed(sid) else {
+        let Some((socket, managed)) = self.resources.managed(sid) else {
             return;
         };
 
@@ -247,7 +258,8 @@ impl Session {
                         .sum();
                     step.out.may_lose_ack = managed.may_lose_ack(count)
                         && self
-                            .resource(sid)
+                            .resources
+                            .get(sid)
                             .is_some_and(|client| client.features.next_timer().is_none());
                 }
 
@@ -273,7 +285,7 @@ impl Session {
         self.expire_all(step);
 
         let found = stream_management::parse_resumption_id(id).and_then(|(sid, nonce)| {
-            let resource = self.resource(sid)?;
+            let resource = self.resources.get(sid)?;
             let managed = resource.managed.as_ref()?;
             // A guest or a restricted login must not gain the rights of another credential. A
             // login with a device password is restricted. Its connection appends the id of that
@@ -326,7 +338,8 @@ impl Session {
         }
 
         let Some((resource, managed)) = self
-            .resource(sid)
+            .resources
+            .get(sid)
             .and_then(|resource| Some((resource, resource.managed.as_ref()?)))
         else {
             return;
@@ -369,7 +382,7 @@ impl Session {
 
     /// Confirms the resumption, and then sends all unacknowledged stanzas in order.
     fn replay(&mut self, sid: SessionId, step: &mut Step<'_, Self>) {
-        let Some(resource) = self.resource(sid) else {
+        let Some(resource) = self.resources.get(sid) else {
             return;
         };
         let (socket, Some(managed)) = (resource.socket, &resource.managed) else {
@@ -395,11 +408,7 @@ impl Session {
     /// Handles a closed connection. A managed session waits for its client if `resumable` is set.
     /// Any other session ends.
     pub(super) fn closed(&mut self, socket: SocketId, resumable: bool, step: &mut Step<'_, Self>) {
-        let Some(resource) = self
-            .resources
-            .iter()
-            .find(|resource| resource.socket == socket)
-        else {
+        let Some(resource) = self.resources.on_socket(socket) else {
             return;
         };
 
@@ -430,7 +439,7 @@ impl Session {
     ///
     /// A session whose client has not asked for resumption ends at once.
     fn detach(&mut self, sid: SessionId, step: &mut Step<'_, Self>) {
-        let Some((_, managed)) = self.managed(sid) else {
+        let Some((_, managed)) = self.resources.managed(sid) else {
             return;
         };
         if !managed.is_resumable() {
@@ -456,7 +465,7 @@ impl Session {
 
     /// Ends a session whose timeout has passed, or whose queue has exceeded its limit.
     pub(super) fn expire(&mut self, sid: SessionId, step: &mut Step<'_, Self>) {
-        let Some((socket, managed)) = self.managed(sid) else {
+        let Some((socket, managed)) = self.resources.managed(sid) else {
             return;
         };
 
@@ -471,7 +480,7 @@ impl Session {
     /// Keeps the count of handled stanzas of a session that ends. A client that tries to resume
     /// gets it, and repeats only the rest.
     pub(super) fn record_expiry(&mut self, sid: SessionId, step: &mut Step<'_, Self>) {
-        let Some((_, managed)) = self.managed(sid) else {
+        let Some((_, managed)) = self.resources.managed(sid) else {
             return;
         };
 
@@ -499,6 +508,7 @@ impl Session {
         self.expire_requests(step);
 
         let due = self
+            .resources
             .detached()
             .filter(|(_, detached)| detached.until <= step.now);
         for sid in due.map(|(sid, _)| sid).collect::<Vec<_>>() {
@@ -512,7 +522,10 @@ impl Session {
 
     /// The time of the next timer.
     pub fn next_timer(&self) -> Option<ClusterTime> {
-        let detached = self.detached().map(|(_, detached)| detached.until);
+        let detached = self
+            .resources
+            .detached()
+            .map(|(_, detached)| detached.until);
         let features = self
             .resources
             .iter()
@@ -533,25 +546,6 @@ impl Session {
             self.reserve_timer(),
         ];
         timers.into_iter().flatten().min()
-    }
-
-    /// The sessions without a connection. A session whose stanzas wait for the store expires later,
-    /// because its client would send them again in a new session.
-    fn detached(&self) -> impl Iterator<Item = (SessionId, Detached)> {
-        self.resources.iter().filter_map(|resource| {
-            let managed = resource.managed.as_ref()?;
-            let mut detached = managed.detached?;
-            if managed.received() != managed.inbound_handled {
-                detached.until = detached.until.after(UNSTORED_TIME_MAX);
-            }
-            Some((resource.sid, detached))
-        })
-    }
-
-    /// The connection and the queue of a session, if it has stream management.
-    pub(super) fn managed(&self, sid: SessionId) -> Option<(SocketId, &SmQueue)> {
-        let resource = self.resource(sid)?;
-        Some((resource.socket, resource.managed.as_deref()?))
     }
 }
 

@@ -159,7 +159,7 @@ impl Session {
     }
 
     pub(super) fn send_unavailable_to_all(&self, contacts: Vec<Jid>, step: &mut Step<'_, Self>) {
-        for client in self.available() {
+        for client in self.resources.available() {
             let gone = Stanza::presence(PresenceType::Unavailable).with_from(client.jid.clone());
             self.fan_out_presence(&gone, contacts.clone(), step);
         }

@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use jid::{BareJid, Jid};
 use serde::{Deserialize, Serialize};
 
-use super::{Change, ProbeScope, Resource, Session};
+use super::{Change, ProbeScope, Resource, Resources, Session};
 use crate::entities::hooks::state::StateKind;
 use crate::entities::hooks::{Event, FeatureChange, State};
 use crate::entities::machine::{Effect, Env, Machine, SessionId, Step};
@@ -131,6 +131,52 @@ impl Resource {
     }
 }
 
+impl Resources {
+    /// Whether a client waits for the link to that site, in order to probe its contacts there.
+    pub fn has_skipped_probes(&self, site: SiteId) -> bool {
+        self.iter().any(|client| client.has_skipped_probes(site))
+    }
+
+    /// Whether the sender is a room that treats the receiver as an occupant. Always
+    /// false without sites.
+    ///
+    /// After a cut, a client can get the presence for an earlier session. It must then also learn
+    /// that this session has left.
+    pub(super) fn is_for_occupant(&self, stanza: &Stanza, env: &Env<'_>) -> bool {
+        let (Some(from), Some(to)) = (&stanza.from, &stanza.to) else {
+            return false;
+        };
+
+        env.options.sites.is_enabled()
+            && self
+                .iter()
+                .any(|client| client.jid == *to && client.has_joined(&from.to_bare()))
+    }
+
+    /// Whether a room ends the earlier occupancy of an entering client that has none.
+    pub(super) fn ends_no_occupancy(&self, stanza: &Stanza, env: &Env<'_>) -> bool {
+        stanza.kind == Kind::Presence(PresenceType::Unavailable)
+            && stanza.id.as_deref() == Some(NEW_OCCUPANCY_ID)
+            && classify(stanza).is_self_presence()
+            && !self.is_for_occupant(stanza, env)
+    }
+
+    /// Answers the check of a room if the account has no such occupant.
+    pub(super) fn answer_room_check(
+        &self,
+        room: &Jid,
+        occupant: &Jid,
+        step: &mut Step<'_, Session>,
+    ) {
+        let is_inside = |client: &Resource| {
+            client.jid == *occupant && client.sends_presence_to(&room.to_bare())
+        };
+        if !self.iter().any(is_inside) {
+            step.route(left_presence(occupant.clone(), room.clone()));
+        }
+    }
+}
+
 impl Session {
     /// Does this account's part of one step of the repair after a cut from `site`.
     ///
@@ -165,13 +211,6 @@ impl Session {
                 self.give_up_rooms(&*is_selected, false, step);
             }
         }
-    }
-
-    /// Whether a client waits for the link to that site, in order to probe its contacts there.
-    pub fn has_skipped_probes(&self, site: SiteId) -> bool {
-        self.resources
-            .iter()
-            .any(|client| client.has_skipped_probes(site))
     }
 
     /// Sends the probes that clients skipped while the link to that site was down.
@@ -251,7 +290,7 @@ impl Session {
             |to: &Jid| to.is_full() && step.options.conference(to.domain().as_str()).is_some();
 
         let mut lost = vec![];
-        for client in &self.resources {
+        for client in self.resources.iter() {
             let addresses = client
                 .directed
                 .iter()
@@ -273,36 +312,12 @@ impl Session {
         }
     }
 
-    /// Whether the sender is a room that treats the receiver as an occupant. Always
-    /// false without sites.
-    ///
-    /// After a cut, a client can get the presence for an earlier session. It must then also learn
-    /// that this session has left.
-    pub(super) fn is_for_occupant(&self, stanza: &Stanza, env: &Env<'_>) -> bool {
-        let (Some(from), Some(to)) = (&stanza.from, &stanza.to) else {
-            return false;
-        };
-
-        env.options.sites.is_enabled()
-            && self
-                .resources
-                .iter()
-                .any(|client| client.jid == *to && client.has_joined(&from.to_bare()))
-    }
-
-    /// Whether a room ends the earlier occupancy of an entering client that has none.
-    pub(super) fn ends_no_occupancy(&self, stanza: &Stanza, env: &Env<'_>) -> bool {
-        stanza.kind == Kind::Presence(PresenceType::Unavailable)
-            && stanza.id.as_deref() == Some(NEW_OCCUPANCY_ID)
-            && classify(stanza).is_self_presence()
-            && !self.is_for_occupant(stanza, env)
-    }
-
     /// Begins the record of [`JoinedRooms`] if the client has none. It must precede each change of
     /// the client's rooms at a site.
     pub(super) fn begin_joined_rooms(&mut self, sid: SessionId, step: &mut Step<'_, Self>) {
         let Some(client) = self
-            .resource(sid)
+            .resources
+            .get(sid)
             .filter(|client| client.joined_rooms().is_none())
         else {
             return;
@@ -315,16 +330,6 @@ impl Session {
         let joined = JoinedRooms(Some(rooms.map(Jid::to_bare).collect()));
         let change = FeatureChange::replace::<JoinedRooms>(serde_json::to_string(&joined).ok());
         self.commit(Change::ClientFeature(sid, change), step);
-    }
-
-    /// Answers the check of a room if the account has no such occupant.
-    pub(super) fn answer_room_check(&self, room: &Jid, occupant: &Jid, step: &mut Step<'_, Self>) {
-        let is_inside = |client: &Resource| {
-            client.jid == *occupant && client.sends_presence_to(&room.to_bare())
-        };
-        if !self.resources.iter().any(is_inside) {
-            step.route(left_presence(occupant.clone(), room.clone()));
-        }
     }
 
     /// Records a presence that these clients are about to get. `false`: the presence tells them
@@ -353,7 +358,7 @@ impl Session {
         }
 
         // A room addresses its presence to one client, so there is only one session.
-        let Some(client) = sids.first().and_then(|sid| self.resource(*sid)) else {
+        let Some(client) = sids.first().and_then(|sid| self.resources.get(*sid)) else {
             return true;
         };
 
@@ -415,7 +420,7 @@ impl Session {
         presence: &Stanza,
         step: &mut Step<'_, Self>,
     ) {
-        let (Some(client), Some(to)) = (self.resource(sid), &presence.to) else {
+        let (Some(client), Some(to)) = (self.resources.get(sid), &presence.to) else {
             return;
         };
         // Only presence to an account of a hosted domain that this site does not run is kept.
@@ -461,7 +466,8 @@ impl Session {
         }
 
         if self
-            .resource(sid)
+            .resources
+            .get(sid)
             .is_some_and(|client| !client.has_skipped_probes(site))
         {
             self.change_client::<SkippedProbes>(sid, &(site, true), step);

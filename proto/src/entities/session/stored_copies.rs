@@ -107,6 +107,7 @@ impl Session {
     pub(super) fn store_copy(&mut self, group: u64, step: &mut Step<'_, Self>) {
         let now = step.now;
         let of_this_step = self
+            .resources
             .queues()
             .flat_map(|managed| managed.queue.iter().rev().take_while(|it| it.at == now));
         let copies = self.missing_copies(of_this_step.filter(|it| it.copy_group == group), step);
@@ -133,6 +134,7 @@ impl Session {
         }
 
         let (late, recent): (Vec<_>, Vec<_>) = self
+            .resources
             .queues()
             .flat_map(|managed| &managed.queue)
             .filter(|it| it.is_undelivered())
@@ -181,7 +183,9 @@ impl Session {
     /// Removes the copies of the messages that wait no longer. The caller has removed stanzas from
     /// a queue, and has delivered them again where that is needed.
     pub(super) fn remove_copies(&mut self, step: &mut Step<'_, Self>) {
-        if self.transient.copies_due.is_some() && self.queues().all(|it| it.queue.is_empty()) {
+        if self.transient.copies_due.is_some()
+            && self.resources.queues().all(|it| it.queue.is_empty())
+        {
             self.transient.copies_due = None;
         }
         let Some(copies) = self.features.get::<StoredCopies>() else {
@@ -190,6 +194,7 @@ impl Session {
 
         // A message that another client has got is in no group any more.
         let waiting: BTreeSet<u64> = self
+            .resources
             .queues()
             .flat_map(|managed| managed.queue.iter().map(|it| it.copy_group))
             .collect();

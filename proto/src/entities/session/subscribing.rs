@@ -98,7 +98,7 @@ impl Session {
     /// A subscription stanza of the user could not be delivered (RFC 6121 §3.1.2). The server had
     /// replaced the client's address by the account's, so every client gets the error.
     pub(super) fn subscription_failed(&mut self, error: &Stanza, step: &mut Step<'_, Self>) {
-        for sid in self.sids() {
+        for sid in self.resources.sids() {
             self.deliver(sid, error.clone(), step);
         }
 
@@ -269,11 +269,9 @@ impl Session {
         let is_for_roster = verb != Verb::Subscribe;
         let receivers = self
             .resources
-            .iter()
-            .filter(|resource| resource.is_available() || (is_for_roster && resource.interested))
-            .map(|resource| resource.sid);
+            .sids_where(|it| it.is_available() || (is_for_roster && it.interested));
 
-        for sid in receivers.collect::<Vec<_>>() {
+        for sid in receivers {
             self.deliver(sid, stanza.clone(), step);
         }
     }

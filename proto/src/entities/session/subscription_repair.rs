@@ -213,7 +213,7 @@ impl Session {
         // delivery rule forbids it.
         if new.to
             && !old.to
-            && self.available().next().is_some()
+            && self.resources.available().next().is_some()
             && !self.hides_presence(contact, step)
         {
             step.route(presence(PresenceType::Probe));

@@ -159,11 +159,8 @@ impl Session {
     /// An answer to a client of this account is delivered directly. So it stays in order
     /// with roster pushes.
     fn sid_of_answered(&self, stanza: &Stanza) -> Option<SessionId> {
-        let to = stanza.to.as_ref().filter(|_| stanza.is_answer())?;
         self.resources
-            .iter()
-            .find(|resource| resource.jid == *to)
-            .map(|resource| resource.sid)
+            .sid_of(stanza.to.as_ref().filter(|_| stanza.is_answer()))
     }
 
     /// Counts a query until it is answered, and ends the step that the answer causes.

@@ -5,11 +5,11 @@
 //! message for several clients have the same `copy_group`, so the message is delivered again only
 //! if no client has it. `strangers.rs` has the shares of strangers.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 
 use super::delivery::carbon_original;
 use super::waiting::is_placeholder;
-use super::{Change, Session};
+use super::{Change, Resources, Session};
 use crate::entities::machine::{Clocks, Env, Machine, SessionId, Step, ToSocket};
 use crate::entities::session::delivery::{
     DeliveryDecision, decide_delivery, recipient_unavailable,
@@ -30,6 +30,27 @@ pub(super) struct SharedDelivery {
     is_in_transit: bool,
     /// The message is not in the offline store, and goes there if no client acknowledges it.
     outlives_session: bool,
+}
+
+impl Resources {
+    /// The bytes that a client may leave unacknowledged while it is disconnected.
+    /// The limit depends on the number of the account's managed clients.
+    pub(super) fn unacked_bytes_max(&self, env: &Env<'_>) -> usize {
+        sm_queue::bytes_max(self.queues().count(), &env.options.limits)
+    }
+
+    /// Whether the queue of a disconnected client is full. Stanzas of strangers are refused then,
+    /// so that they cannot end its session.
+    pub(crate) fn has_full_queue(&self, env: &Env<'_>) -> bool {
+        self.queues().any(|managed| {
+            // `missed` counts the stanzas since the connection was lost, and is
+            // `None` while connected.
+            managed.missed().is_some_and(|missed| {
+                missed >= env.options.limits.resume_queue_max
+                    || managed.bytes >= self.unacked_bytes_max(env)
+            })
+        })
+    }
 }
 
 impl Session {
@@ -72,7 +93,7 @@ impl Session {
         if step.features.withholds(self, &stanza, step) {
             return;
         }
-        let Some(resource) = self.resources.iter().find(|resource| resource.sid == sid) else {
+        let Some(resource) = self.resources.get(sid) else {
             return;
         };
 
@@ -141,7 +162,7 @@ impl Session {
     /// These are, for example, stanzas of a sender whom the user has blocked since. The caller has
     /// applied the client's count, which removes the stanzas that it has received.
     pub(super) fn remove_withheld(&mut self, sid: SessionId, step: &mut Step<'_, Self>) {
-        let Some((_, managed)) = self.managed(sid) else {
+        let Some((_, managed)) = self.resources.managed(sid) else {
             return;
         };
 
@@ -161,12 +182,7 @@ impl Session {
             step.refuse(request, Condition::ServiceUnavailable);
         }
 
-        let mut shorter = SmQueue {
-            sent: managed.acked(),
-            queue: VecDeque::new(),
-            bytes: 0,
-            ..*managed
-        };
+        let mut shorter = managed.emptied();
         for queued in others {
             shorter.push(queued.clone());
         }
@@ -174,23 +190,10 @@ impl Session {
         self.commit(Change::Managed(sid, shorter), step);
     }
 
-    /// The bytes that a client may leave unacknowledged while it is disconnected.
-    /// The limit depends on the number of the account's managed clients.
-    pub(super) fn unacked_bytes_max(&self, env: &Env<'_>) -> usize {
-        sm_queue::bytes_max(self.queues().count(), &env.options.limits)
-    }
-
-    /// The queues of the managed clients.
-    pub(super) fn queues(&self) -> impl Iterator<Item = &SmQueue> {
-        self.resources
-            .iter()
-            .filter_map(|resource| resource.managed.as_deref())
-    }
-
     /// Whether a client's queue exceeds its limit, even without the stanzas of strangers.
     fn is_queue_overflowing(&self, sid: SessionId, env: &Env<'_>) -> bool {
-        let bytes_max = self.unacked_bytes_max(env);
-        self.managed(sid).is_some_and(|(_, managed)| {
+        let bytes_max = self.resources.unacked_bytes_max(env);
+        self.resources.managed(sid).is_some_and(|(_, managed)| {
             // The first check is cheap. The second one visits the whole queue.
             // The two numbers are the stanzas and bytes that the queue may have above its limit.
             if !managed.overflows(bytes_max, 0, 0, env) {
@@ -226,21 +229,8 @@ impl Session {
 
         (
             count.min(env.options.limits.resume_queue_max),
-            bytes.min(self.unacked_bytes_max(env)),
+            bytes.min(self.resources.unacked_bytes_max(env)),
         )
-    }
-
-    /// Whether the queue of a disconnected client is full. Stanzas of strangers are refused then,
-    /// so that they cannot end its session.
-    pub(crate) fn has_full_queue(&self, env: &Env<'_>) -> bool {
-        self.queues().any(|managed| {
-            // `missed` counts the stanzas since the connection was lost, and is
-            // `None` while connected.
-            managed.missed().is_some_and(|missed| {
-                missed >= env.options.limits.resume_queue_max
-                    || managed.bytes >= self.unacked_bytes_max(env)
-            })
-        })
     }
 
     /// Ends sessions whose queue exceeds its limit.
@@ -254,7 +244,7 @@ impl Session {
     /// had never existed.
     pub(super) fn redeliver(&mut self, unacked: Vec<UnackedStanza>, step: &mut Step<'_, Self>) {
         for queued in unacked {
-            let is_held = |share| self.queues().any(|managed| managed.holds(share));
+            let is_held = |share| self.resources.queues().any(|managed| managed.holds(share));
 
             let is_result = queued.stanza.facts.contains(Facts::RESULT);
             // No new delivery is needed if another client has the message or still has it queued,
@@ -325,7 +315,8 @@ impl Session {
             (queued.copy_group == 0 || copy_groups.insert(queued.copy_group)).then_some(stanza)
         };
 
-        self.queues()
+        self.resources
+            .queues()
             .flat_map(|managed| &managed.queue)
             .filter(|it| it.is_undelivered())
             .filter_map(message)

@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Change, ProbeScope, Session};
+use super::{Change, ProbeScope, Resources, Session};
 use crate::entities::hooks::{FeatureChange, Features, State};
 use crate::entities::machine::{
     Env, Machine, Out, SessionId, SocketCopy, SocketId, Step, Then, UnreplicatedOutput,
@@ -40,11 +40,10 @@ impl State for StalePresence {
 /// The number of a session, and its connection.
 pub type Client = (SessionId, SocketId);
 
-impl Session {
+impl Resources {
     /// The managed clients that have a connection.
     pub fn managed_clients(&self) -> impl Iterator<Item = Client> {
         let clients = self
-            .resources
             .iter()
             .filter(|it| it.managed.is_some() && it.is_attached());
         clients.map(|client| (client.sid, client.socket))
@@ -58,7 +57,7 @@ impl Session {
     /// acknowledgement covers only such stanzas.
     pub fn unreplicated_outputs(
         &self,
-        out: &Out<Self>,
+        out: &Out<Session>,
         clients: &[Client],
     ) -> Option<Vec<(Client, UnreplicatedOutput)>> {
         let has_copy = |sid: &SessionId| clients.iter().any(|(client, _)| client == sid);
@@ -146,7 +145,9 @@ impl Session {
         deferred.shrink_to_fit();
         bytes
     }
+}
 
+impl Session {
     /// Completes the replica of a dead owner, before a new backup node gets it. Returns the
     /// work for a later step.
     ///
@@ -164,7 +165,7 @@ impl Session {
             }
         }
 
-        for client in &mut self.resources {
+        for client in self.resources.iter_mut() {
             let Some(managed) = &mut client.managed else {
                 continue;
             };
@@ -198,12 +199,7 @@ impl Session {
             self.apply(Change::Acked(sid, h));
         }
 
-        let managed = self
-            .resources
-            .iter_mut()
-            .find(|client| client.sid == sid)?
-            .managed
-            .as_mut()?;
+        let (_, managed) = self.resources.managed_mut(sid)?;
         if let Some(handled) = copy
             .handled
             .filter(|handled| is_ahead(*handled, managed.inbound_handled))
@@ -250,7 +246,7 @@ impl Session {
             && stanza.kind == Kind::Presence(PresenceType::Available)
             && !stanza.facts.contains(Facts::MUC_USER)
             && stanza.to.as_ref().is_some_and(|to| to.resource().is_none())
-            && self.managed(sid).is_some()
+            && self.resources.managed(sid).is_some()
             && stanza
                 .from
                 .as_ref()
@@ -261,7 +257,8 @@ impl Session {
     /// lost their presence.
     pub(super) fn refresh_presence(&mut self, sid: SessionId, step: &mut Step<'_, Self>) {
         let Some(client) = self
-            .resource(sid)
+            .resources
+            .get(sid)
             .filter(|it| it.features.get::<StalePresence>().is_some())
         else {
             return;

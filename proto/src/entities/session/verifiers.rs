@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use subtle::ConstantTimeEq;
 
 use super::stream_management::resumption_id;
-use super::{Change, Session};
+use super::{Change, Resources, Session};
 use crate::entities::hooks::{FeatureChange, State};
 use crate::entities::machine::{Machine, SessionId, Step};
 use crate::model::sasl::verifier::{Verifier, VerifierAnswer, VerifierQuery, WantedVerifier};
@@ -62,57 +62,14 @@ fn json(value: &impl Serialize) -> String {
     serde_json::to_string(value).expect("verifiers are plain data")
 }
 
-impl Session {
-    /// Handles a [`VerifierRequest`] of the server, and returns the result. `None`: the stanza
-    /// is no such request.
-    pub(super) fn answer_verifier_request(
-        &mut self,
-        iq: &Stanza,
-        step: &mut Step<'_, Self>,
-    ) -> Option<Stanza> {
-        iq.payload
-            .as_ref()
-            .filter(|payload| *payload.name == *PAYLOAD)?;
-        // Only the server can send from the address of a hosted domain or service.
-        iq.from
-            .as_ref()
-            .filter(|from| step.options.is_host_address(from))?;
-
-        let answer = match serde_json::from_str(&iq.child(PAYLOAD, ns::INSPECTION)?.text()).ok()? {
-            VerifierRequest::Keep(sid, verifier) => {
-                let change = FeatureChange::new::<KeptVerifier>(&KeptVerifier(Some(verifier)));
-                self.commit(Change::ClientFeature(sid, change), step);
-                None
-            }
-            VerifierRequest::Find(query) => Some(self.find_verifier(&query)),
-        };
-
-        Some(
-            iq.result(
-                answer
-                    .map(|answer| el(PAYLOAD, ns::INSPECTION).text_of(json(&answer)))
-                    .as_ref(),
-            ),
-        )
-    }
-
-    /// Removes all verifiers from a machine that is about to be stored.
-    pub fn remove_verifiers(&mut self) {
-        for sid in self.sids() {
-            self.apply(Change::ClientFeature(
-                sid,
-                FeatureChange::replace::<KeptVerifier>(None),
-            ));
-        }
-    }
-
+impl Resources {
     /// Searches the sessions that can be resumed, newest first.
     ///
     /// A password must equal the kept one. For SCRAM, any verifier with the wanted hash function
     /// matches, and the connection checks the login against it.
     fn find_verifier(&self, query: &VerifierQuery) -> VerifierAnswer {
         let mut answer = VerifierAnswer::Absent;
-        for resource in self.resources.iter().rev() {
+        for resource in self.iter().rev() {
             let managed = resource
                 .managed
                 .as_ref()
@@ -151,6 +108,51 @@ impl Session {
     }
 }
 
+impl Session {
+    /// Handles a [`VerifierRequest`] of the server, and returns the result. `None`: the stanza
+    /// is no such request.
+    pub(super) fn answer_verifier_request(
+        &mut self,
+        iq: &Stanza,
+        step: &mut Step<'_, Self>,
+    ) -> Option<Stanza> {
+        iq.payload
+            .as_ref()
+            .filter(|payload| *payload.name == *PAYLOAD)?;
+        // Only the server can send from the address of a hosted domain or service.
+        iq.from
+            .as_ref()
+            .filter(|from| step.options.is_host_address(from))?;
+
+        let answer = match serde_json::from_str(&iq.child(PAYLOAD, ns::INSPECTION)?.text()).ok()? {
+            VerifierRequest::Keep(sid, verifier) => {
+                let change = FeatureChange::new::<KeptVerifier>(&KeptVerifier(Some(verifier)));
+                self.commit(Change::ClientFeature(sid, change), step);
+                None
+            }
+            VerifierRequest::Find(query) => Some(self.resources.find_verifier(&query)),
+        };
+
+        Some(
+            iq.result(
+                answer
+                    .map(|answer| el(PAYLOAD, ns::INSPECTION).text_of(json(&answer)))
+                    .as_ref(),
+            ),
+        )
+    }
+
+    /// Removes all verifiers from a machine that is about to be stored.
+    pub fn remove_verifiers(&mut self) {
+        for sid in self.resources.sids() {
+            self.apply(Change::ClientFeature(
+                sid,
+                FeatureChange::replace::<KeptVerifier>(None),
+            ));
+        }
+    }
+}
+
 /// Compares in constant time.
 fn is_same(one: &str, other: &str) -> bool {
     one.as_bytes().ct_eq(other.as_bytes()).into()
@@ -177,7 +179,7 @@ mod tests {
             world
                 .session(JULIET)
                 .map_or(VerifierAnswer::Absent, |session| {
-                    session.find_verifier(&query)
+                    session.resources.find_verifier(&query)
                 })
         };
         let right = || WantedVerifier::Password(verifier("r0m30"));
@@ -203,7 +205,7 @@ mod tests {
         let mut stored = world.session(JULIET).unwrap().clone();
         stored.remove_verifiers();
         assert_eq!(
-            stored.find_verifier(&VerifierQuery {
+            stored.resources.find_verifier(&VerifierQuery {
                 wanted: right(),
                 session: None
             }),

@@ -1,7 +1,7 @@
 //! Deletes single messages that wait for the clients of an account: in the offline store, and in
 //! the queues of managed clients (XEP-0198).
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::offline::{OFFLINE, WAITING};
 use super::resume::with_delay;
@@ -93,12 +93,7 @@ pub(super) fn with_replacements(
     managed: &SmQueue,
     mut stanzas: BTreeMap<usize, Stanza>,
 ) -> SmQueue {
-    let mut new = SmQueue {
-        sent: managed.acked(),
-        queue: VecDeque::new(),
-        bytes: 0,
-        ..*managed
-    };
+    let mut new = managed.emptied();
     for (index, queued) in managed.queue.iter().enumerate() {
         let mut queued = queued.clone();
         if let Some(stanza) = stanzas.remove(&index) {

@@ -76,7 +76,7 @@ fn withdrawn_answers(
 impl Session {
     /// Withdraws the waiting answers of an archive that has lost a message.
     pub fn withdraw_answers(&mut self, archive: &BareJid, step: &mut Step<'_, Self>) {
-        for sid in Vec::from_iter(self.resources.iter().map(|it| it.sid)) {
+        for sid in self.resources.sids() {
             self.replace_queued(sid, step, |session, _, managed| {
                 withdrawn_answers(managed, &session.address, |it| it == archive)
             });
@@ -107,7 +107,12 @@ impl Session {
     ) {
         // A stranger must not cause this work.
         let is_local = step.options.conference(room.domain().as_str()).is_some();
-        if !is_local && !self.resource(sid).is_some_and(|it| has_joined(it, room)) {
+        if !is_local
+            && !self
+                .resources
+                .get(sid)
+                .is_some_and(|it| has_joined(it, room))
+        {
             return;
         }
 
@@ -135,7 +140,7 @@ impl Session {
         step: &mut Step<'_, Self>,
         replacements: impl FnOnce(&Self, &Resource, &SmQueue) -> BTreeMap<usize, Stanza>,
     ) -> bool {
-        let change = self.resource(sid).and_then(|client| {
+        let change = self.resources.get(sid).and_then(|client| {
             let managed = client.managed.as_deref()?;
             let new = Some(replacements(self, client, managed)).filter(|it| !it.is_empty())?;
             Some(Change::Managed(sid, with_replacements(managed, new)))

@@ -150,7 +150,8 @@ fn nothing_that_waits_for_a_disconnected_client_is_delivered() {
         let client = world
             .session(JULIET)
             .unwrap()
-            .resource_named("balcony")
+            .resources
+            .named("balcony")
             .unwrap();
         assert!(
             client.managed.as_ref().unwrap().queue.is_empty(),

@@ -72,7 +72,7 @@ pub(super) fn expire(cx: &mut Cx<'_, '_>) {
         .unwrap_or_default();
     let now = cx.step.now;
     for ((sid, id, to), _) in open.0.into_iter().filter(|(_, until)| *until <= now) {
-        if let Some(client) = cx.session.resource(sid) {
+        if let Some(client) = cx.session.resources.get(sid) {
             let mut iq = Stanza::iq(IqType::Get, &id, None).with_from(client.jid.clone());
             iq.to.clone_from(&to);
             cx.step.refuse(&iq, super::index::busy());

@@ -202,7 +202,12 @@ fn handle(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
         (Event::Delivered(stanza, _), _) if matches!(stanza.kind, Kind::Presence(_)) => {}
         (Event::Delivered(stanza, recipients), _) => on_stanza(cx, stanza, recipients),
         (Event::SubscriptionRequest(request), _) => {
-            let recipients: Vec<_> = cx.session.available().map(|client| client.sid).collect();
+            let recipients: Vec<_> = cx
+                .session
+                .resources
+                .available()
+                .map(|client| client.sid)
+                .collect();
             on_stanza(cx, request, &recipients);
         }
         (Event::Sent(stanza), Some(sid)) => {
@@ -421,7 +426,8 @@ fn notify_client(cx: &mut Cx<'_, '_>, sid: SessionId, new: Option<(&Alert, Budge
     earlier.retain(|alert| !alert.is_blocked(cx.session));
     let Some(client) = cx
         .session
-        .resource(sid)
+        .resources
+        .get(sid)
         .filter(|_| new.is_some() || !earlier.is_empty())
     else {
         return;

@@ -97,7 +97,7 @@ pub(super) fn remove_texts(cx: &mut Cx<'_, '_>) {
 /// Waits until a client confirms the stanzas that it was sent. `is_queued`: the new stanza waits
 /// behind stored messages.
 pub(super) fn add(cx: &mut Cx<'_, '_>, sid: SessionId, alert: Alert, is_queued: bool) {
-    let Some(client) = cx.session.resource(sid) else {
+    let Some(client) = cx.session.resources.get(sid) else {
         return;
     };
     let (acked, open) = entries(client);
@@ -132,7 +132,7 @@ pub(super) fn add(cx: &mut Cx<'_, '_>, sid: SessionId, alert: Alert, is_queued: 
 
 /// A client has sent a stanza, which confirms the entries that no acknowledgement can confirm.
 pub(super) fn on_client_stanza(cx: &mut Cx<'_, '_>, sid: SessionId) {
-    let Some((acked, open)) = cx.session.resource(sid).map(entries) else {
+    let Some((acked, open)) = cx.session.resources.get(sid).map(entries) else {
         return;
     };
     if let Some(last) = open.iter().rposition(|entry| entry.number.is_none()) {
@@ -142,7 +142,7 @@ pub(super) fn on_client_stanza(cx: &mut Cx<'_, '_>, sid: SessionId) {
 
 /// Removes all entries of a client. Returns the alerts of the unconfirmed ones.
 pub(super) fn take(cx: &mut Cx<'_, '_>, sid: SessionId) -> Vec<Alert> {
-    let Some((acked, open)) = cx.session.resource(sid).map(entries) else {
+    let Some((acked, open)) = cx.session.resources.get(sid).map(entries) else {
         return vec![];
     };
     let count = acked.len() + open.len();
@@ -156,7 +156,7 @@ pub(super) fn take(cx: &mut Cx<'_, '_>, sid: SessionId) -> Vec<Alert> {
 /// Removes the acknowledged entries of a client. Returns whether another entry has
 /// missed its deadline.
 pub(super) fn is_overdue(cx: &mut Cx<'_, '_>, sid: SessionId) -> bool {
-    let Some((acked, open)) = cx.session.resource(sid).map(entries) else {
+    let Some((acked, open)) = cx.session.resources.get(sid).map(entries) else {
         return false;
     };
     let acked = acked.len();

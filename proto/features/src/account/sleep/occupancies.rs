@@ -214,7 +214,7 @@ pub(super) fn set(
     room: BareJid,
     occupancy: Option<Occupancy>,
 ) {
-    let Some(client) = cx.session.resource(sid) else {
+    let Some(client) = cx.session.resources.get(sid) else {
         return;
     };
     // Rooms that never confirmed a departure are removed, so the limits of directed presence
@@ -415,7 +415,7 @@ fn on_room_info(cx: &mut Cx<'_, '_>, answer: &Stanza, room: &BareJid) {
             is_private,
             is_stored,
         });
-        match cx.session.resource(sid) {
+        match cx.session.resources.get(sid) {
             Some(_) => set(cx, sid, room.clone(), occupancy),
             None => set_occupancy(cx, sid, room.clone(), occupancy),
         }

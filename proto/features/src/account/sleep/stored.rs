@@ -89,7 +89,7 @@ pub(super) fn write(cx: &mut Cx<'_, '_>) {
 /// Asks a room to keep this client through a restart, if the room is local.
 pub(super) fn ask_to_keep(cx: &mut Cx<'_, '_>, sid: SessionId, room: BareJid) {
     let is_local = cx.step.options.conference(room.domain().as_str()).is_some();
-    let Some(client) = cx.session.resource(sid).filter(|_| is_local) else {
+    let Some(client) = cx.session.resources.get(sid).filter(|_| is_local) else {
         return;
     };
     let keep = el("keep", ns::OCCUPANTS).with("resource", client.jid.resource().as_str());

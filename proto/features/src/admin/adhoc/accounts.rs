@@ -168,7 +168,7 @@ impl<M: Responder> Command<M> for ChangePassword {
             .derive_keys(password, move |session, credentials, step| {
                 if sid
                     .zip(session.account())
-                    .is_some_and(|(sid, session)| session.resource(sid).is_none())
+                    .is_some_and(|(sid, session)| session.resources.get(sid).is_none())
                 {
                     return call.fail("Your session has ended. Please log in again.", step);
                 }

@@ -100,7 +100,7 @@ impl Call {
         let Some(account) = cx.session.account().filter(|_| !cx.step.is_taken_over()) else {
             return Ok(call);
         };
-        let client = cx.sid.and_then(|sid| account.resource(sid));
+        let client = cx.sid.and_then(|sid| account.resources.get(sid));
         let open = client.and_then(|client| client.features.get::<OpenCommands>());
         let command =
             open.and_then(|open| open.0.iter().find(|it| it.session == id && it.node == node));

@@ -186,7 +186,7 @@ fn create(
         // The access of the client may have been revoked during the query.
         if call
             .resource()
-            .and_then(|name| session.account()?.resource_named(name))
+            .and_then(|name| session.account()?.resources.named(name))
             .is_none()
         {
             return call.fail("Your session has ended. Please log in again.", step);

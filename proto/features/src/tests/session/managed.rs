@@ -507,7 +507,9 @@ fn sequence_numbers_wrap_around_in_a_session() {
     // As if the session had sent 2^32 - 1 stanzas before these two.
     let mut session = world.session("juliet@capulet.lit").unwrap().clone();
     let sid = session.resources[0].sid;
-    session.resources[0].managed.as_mut().unwrap().sent = 1;
+    let mut wrapped = session.resources[0].managed.clone().unwrap();
+    wrapped.sent = 1;
+    session.apply(Change::Managed(sid, *wrapped));
 
     session.apply(Change::Attached(
         sid,

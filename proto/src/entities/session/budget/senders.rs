@@ -245,7 +245,7 @@ impl Session {
                     .any(|client| client.is_attached() && stanza.to.as_ref() == Some(&client.jid))
         };
         // `has_full_queue`: the queue of a disconnected client that can still resume is full.
-        let is_full = self.has_full_queue(step) && !is_awaited();
+        let is_full = self.resources.has_full_queue(step) && !is_awaited();
 
         // The account itself asks its user to approve the subscription of a
         // stranger (XEP-0060 §8.6).

@@ -7,10 +7,18 @@
 
 use jid::BareJid;
 
-use super::Session;
 use super::deferred::DeferredChange;
 use super::window::{Expected, WINDOW, Window};
+use super::{Resources, Session};
 use crate::entities::machine::{SessionId, Step};
+
+impl Resources {
+    /// The number of changed contacts that a client does not know yet.
+    pub(in crate::entities::session) fn unannounced_len(&self, sid: SessionId) -> usize {
+        self.deferred(sid)
+            .map_or(0, |deferred| deferred.contacts.len())
+    }
+}
 
 impl Session {
     /// Pushes the roster items of these contacts to the clients. If the flag of a contact is
@@ -22,11 +30,9 @@ impl Session {
         contacts: Vec<(BareJid, bool)>,
         step: &mut Step<'_, Self>,
     ) {
-        let clients = self
+        let sids = self
             .resources
-            .iter()
-            .filter(|it| !contacts.is_empty() && (it.interested || it.is_available()));
-        let sids: Vec<_> = clients.map(|client| client.sid).collect();
+            .sids_where(|it| !contacts.is_empty() && (it.interested || it.is_available()));
 
         let change = DeferredChange::Contacts(contacts);
         for sid in sids {
@@ -39,18 +45,12 @@ impl Session {
         }
     }
 
-    /// The number of changed contacts that a client does not know yet.
-    pub(in crate::entities::session) fn unannounced_len(&self, sid: SessionId) -> usize {
-        self.deferred(sid)
-            .map_or(0, |deferred| deferred.contacts.len())
-    }
-
     /// Announces the next contacts when half of the window is free. A disconnected client gets them
     /// after its resumption.
     pub(super) fn release_contacts(&mut self, sid: SessionId, step: &mut Step<'_, Self>) {
-        while let len @ 1.. = self.unannounced_len(sid)
+        while let len @ 1.. = self.resources.unannounced_len(sid)
             && self
-                .resource(sid)
+                .resources.get(sid)
                 .is_some_and(|client| client.is_attached())
             && let free =
                 WINDOW.saturating_sub(self.transient.windows.get(sid).map_or(0, Window::load))
@@ -60,6 +60,7 @@ impl Session {
             && self.has_read_enough(sid, step)
         {
             let next = self
+                .resources
                 .deferred(sid)
                 .into_iter()
                 .flat_map(|deferred| &deferred.contacts)
@@ -97,7 +98,8 @@ impl Session {
     ) {
         if contacts.is_empty()
             || !self
-                .resource(sid)
+                .resources
+                .get(sid)
                 .is_some_and(|client| client.is_available())
         {
             return;

@@ -135,8 +135,12 @@ impl Session {
     /// Sends the next probes when half of the window is free. A disconnected client sends none,
     /// because the answers would overflow its queue and end its session.
     pub(super) fn release_probes(&mut self, sid: SessionId, step: &mut Step<'_, Self>) {
-        while let Some(client) = self.resource(sid).filter(|client| client.is_attached())
+        while let Some(client) = self
+            .resources
+            .get(sid)
+            .filter(|client| client.is_attached())
             && let Some(next) = self
+                .resources
                 .deferred(sid)
                 .and_then(|deferred| deferred.probes.first())
             && let free =

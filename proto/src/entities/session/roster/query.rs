@@ -41,7 +41,7 @@ impl Session {
     ) {
         // §2.3.3: only the account's clients, privileged components and the server (for
         // administrators) may read or change the roster.
-        let sid = self.sid_of_sender(iq);
+        let sid = self.resources.sid_of(iq.from.as_ref());
         let is_server = self.exists
             && iq
                 .from
@@ -136,7 +136,8 @@ impl Session {
     ) {
         if let Some(sid) = sid
             && self
-                .resource(sid)
+                .resources
+                .get(sid)
                 .is_some_and(|resource| !resource.interested)
         {
             self.commit(Change::Interested(sid), step);
@@ -223,10 +224,10 @@ impl Session {
         contact: &BareJid,
         step: &mut Step<'_, Self>,
     ) {
-        for sid in self.sids() {
+        for sid in self.resources.sids() {
             // `unannounced_len` counts the changed shared contacts whose pushes still
             // wait for this client.
-            self.push_to_client(sid, contact, self.unannounced_len(sid), step);
+            self.push_to_client(sid, contact, self.resources.unannounced_len(sid), step);
         }
     }
 
@@ -240,7 +241,7 @@ impl Session {
         remaining: usize,
         step: &mut Step<'_, Self>,
     ) {
-        let Some(client) = self.resource(sid).filter(|client| client.interested) else {
+        let Some(client) = self.resources.get(sid).filter(|client| client.interested) else {
             return;
         };
 

@@ -140,7 +140,7 @@ impl Session {
         // an available client.
         if is_new
             && step.options.domain(from.domain().as_str()).is_some()
-            && self.available().next().is_some()
+            && self.resources.available().next().is_some()
         {
             self.change_shown(&ShownChange::Available(from.clone(), site), step);
         }
@@ -210,7 +210,7 @@ impl Session {
 
     /// Forgets all clients when the user has no available client any more.
     pub(in crate::entities::session) fn forget_shown(&mut self, step: &mut Step<'_, Self>) {
-        if self.shown().is_some() && self.available().next().is_none() {
+        if self.shown().is_some() && self.resources.available().next().is_none() {
             self.commit(
                 Change::Feature(FeatureChange::replace::<ShownClients>(None)),
                 step,
