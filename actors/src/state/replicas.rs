@@ -472,7 +472,7 @@ mod tests {
         };
         assert!(apply(1, 6, 1) && apply(1, 8, 2) && apply(1, 8, 0));
         assert!(!apply(1, 10, 1) && !apply(1, 9, 0) && !apply(1, 8, 1) && !apply(2, 9, 1));
-        let kept = |machine: &dyn Any| machine.downcast_ref::<Session>().unwrap().offline.count;
+        let kept = |machine: &dyn Any| machine.downcast_ref::<Session>().unwrap().offline.count();
         assert_eq!(
             kept(
                 replicas.machines(&address)[&address]

@@ -153,7 +153,7 @@ fn session_queues(
         .collect();
     SessionQueues {
         unacknowledged,
-        offline_confirmed: session.offline.confirmed,
+        offline_confirmed: session.offline.confirmed(),
     }
 }
 

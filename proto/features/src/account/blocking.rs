@@ -389,7 +389,7 @@ fn contacts(session: &Session, list: &Blocked) -> Vec<Jid> {
 fn discard_requests(session: &mut Session, step: &mut Step<'_, Session>) {
     let blocked: Vec<_> = session
         .requests
-        .keys()
+        .senders()
         .filter(|from| is_blocked(session, from))
         .cloned()
         .collect();

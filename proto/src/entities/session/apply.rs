@@ -7,11 +7,9 @@
 //! `h` is the client's count of received stanzas (XEP-0198). `anonymous` marks a guest, whose
 //! account ends with its last session.
 
-use super::{Change, Offline, Roster, Session};
+use super::stream_management::ExpiredResources;
+use super::{Change, Roster, Session, SubscriptionRequests};
 use crate::entities::sm_queue::AckResult;
-
-/// The number of expired sessions that are remembered for one account.
-const ENDED_MAX: usize = 4;
 
 impl Session {
     /// Applies one change, on the owner and on the replica alike.
@@ -73,13 +71,9 @@ impl Session {
             Change::Item(contact, item) => self.roster.set(&contact, item),
             // The shared groups whose members are contacts of the account have changed.
             Change::Shared(updates) => self.roster.share(&self.address, updates),
-            Change::Request(contact, Some(request)) => drop(self.requests.insert(contact, request)),
-            Change::Request(contact, None) => drop(self.requests.remove(&contact)),
-            Change::OfflineStored(id) => {
-                self.offline.id_last = id;
-                self.offline.count += 1;
-            }
-            Change::OfflineBypassed => self.offline.count = self.offline.count.saturating_sub(1),
+            Change::Request(contact, request) => self.requests.set(contact, request),
+            Change::OfflineStored(id) => self.offline.add(id),
+            Change::OfflineBypassed => self.offline.bypass(),
             Change::OfflineSent(count, id) => self.offline.mark_sent(count, id),
             Change::OfflineConfirmed(id) => self.offline.confirm(id),
             Change::OfflineRequeued(id) => self.offline.requeue(id),
@@ -125,13 +119,8 @@ impl Session {
                     .update_queue(sid, |managed| managed.resume(h));
                 self.apply_ack_result(acked);
             }
-            // The account remembers a session that can no longer be resumed, until its `until`.
-            Change::Expired(ended) => {
-                self.expired.push(ended);
-                self.expired
-                    .drain(..self.expired.len().saturating_sub(ENDED_MAX));
-            }
-            Change::ExpiredPruned(now) => self.expired.retain(|ended| ended.until > now),
+            Change::Expired(expired) => self.expired.add(expired),
+            Change::ExpiredPruned(now) => self.expired.prune(now),
             _ => {}
         }
     }
@@ -151,15 +140,12 @@ impl Session {
         self.exists = false;
         self.anonymous = false;
         self.resources.clear();
-        self.expired.clear();
+        self.expired = ExpiredResources::default();
         self.roster = Roster::default();
-        self.requests.clear();
+        self.requests = SubscriptionRequests::default();
         // `surviving` keeps only the position of the last event for external programs, and the last
         // record of each journal. The journals outlast the account, and later events continue them.
         self.features = crate::entities::events::surviving(&self.features);
-        self.offline = Offline {
-            count: 0,
-            ..self.offline.clone()
-        };
+        self.offline.forget_waiting();
     }
 }

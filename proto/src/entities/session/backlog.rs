@@ -122,7 +122,7 @@ impl Session {
             .map(|resource| (resource.sid, resource.wants_messages()))
             .collect();
 
-        let stored = usize::try_from(self.offline.count).unwrap_or(usize::MAX);
+        let stored = usize::try_from(self.offline.count()).unwrap_or(usize::MAX);
         let stored = percent(stored, env.options.limits.offline_messages_max);
         // The pause begins when the offline store is half full, and has its full length
         // at three quarters.
@@ -198,7 +198,7 @@ mod tests {
         let mut step = Step::new(env);
         session.handle(message("chat"), &mut step);
         assert_eq!(
-            (session.offline.count, session.backlog_pause(&env)),
+            (session.offline.count(), session.backlog_pause(&env)),
             (0, Duration::ZERO)
         );
         for _ in 0..90 {
@@ -206,7 +206,7 @@ mod tests {
         }
         session.handle(message("chat"), &mut step);
         assert_eq!(
-            (session.offline.count, session.backlog_pause(&env)),
+            (session.offline.count(), session.backlog_pause(&env)),
             (1, OVERDUE_AFTER)
         );
         for effect in std::mem::take(&mut step.out.effects) {

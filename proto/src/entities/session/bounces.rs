@@ -105,7 +105,7 @@ impl Session {
 
         let limits = &env.options.limits;
         let missed_max = limits.resume_queue_max + limits.resume_queue_max / 2;
-        let has_room = self.offline.count < limits.offline_messages_max as u64 / 2
+        let has_room = self.offline.count() < limits.offline_messages_max as u64 / 2
             && self
                 .resources
                 .queues()

@@ -14,12 +14,29 @@ use serde::{Deserialize, Serialize};
 
 use super::{Resource, Session};
 use crate::entities::hooks::State;
-use crate::entities::machine::{Env, SessionRequest, SocketId};
+use crate::entities::machine::{ClusterTime, Env, SessionRequest, SocketId};
 use crate::stanza::{Facts, Kind, MessageType, Stanza};
 
 /// The time after a takeover in which connections repeat their unconfirmed
 /// stanzas.
-pub(super) const REPETITION_PERIOD: Duration = Duration::from_secs(5);
+const REPETITION_PERIOD: Duration = Duration::from_secs(5);
+
+/// The end of the [`REPETITION_PERIOD`]. The default means that this owner has not taken over.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct RepetitionPeriod(ClusterTime);
+
+impl RepetitionPeriod {
+    /// Begins the period. Later calls for the same takeover do not extend it.
+    pub(super) fn begin(&mut self, now: ClusterTime) {
+        if self.0 == ClusterTime::default() {
+            self.0 = now.after(REPETITION_PERIOD);
+        }
+    }
+
+    fn includes(self, now: ClusterTime) -> bool {
+        now < self.0
+    }
+}
 
 /// The mark of a client without stream management that has closed its stream or lost its
 /// connection, or whose node is about to close the stream.
@@ -101,6 +118,9 @@ impl Session {
             .chain(evicted)
             .find(|it| it.is_attached())?;
 
-        (env.now < self.transient.repetitions_until).then_some(holder.socket)
+        self.transient
+            .repetitions
+            .includes(env.now)
+            .then_some(holder.socket)
     }
 }

@@ -440,9 +440,9 @@ impl Session {
         let is_message = matches!(stanza.kind, Kind::Message(_));
 
         // Stored messages can still be there although a reader (`offline_delivery.rs`) is
-        // available, if the former owner died during their delivery. `retry_at` is set after a
-        // failed read of the store, and then the next read follows below.
-        if is_message && self.transient.delivery.retry_at.is_none() {
+        // available, if the former owner died during their delivery. After a failed read of the
+        // store, the next read follows below.
+        if is_message && !self.transient.delivery.has_failed() {
             self.deliver_offline(step);
         }
 
@@ -451,8 +451,11 @@ impl Session {
         // all readers can wait. The backlog of another site also waits in the store, while a
         // client has much to read.
         let is_backlog = step.arrival.is_some_and(|arrival| arrival.is_backlog) && !self.anonymous;
-        let must_wait =
-            self.has_older_messages(step) || is_backlog && self.has_slow_reader(&sids, step);
+        let must_wait = self
+            .transient
+            .delivery
+            .has_older_messages(&self.offline, step)
+            || is_backlog && self.has_slow_reader(&sids, step);
         let queues = must_wait
             && classify(stanza).is_for_offline_store()
             && sids == self.resources.message_receivers();
@@ -493,7 +496,7 @@ impl Session {
         // owner. They do not get a second copy of a stanza that only their session needs. An `id`
         // other than 0 marks an offline message, which is not that input.
         if step.out.delivered.contains(&sid)
-            && self.transient.delivery.id == 0
+            && self.transient.delivery.current_id() == 0
             && ends_with_session(&stanza)
         {
             return;

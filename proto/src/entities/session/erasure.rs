@@ -35,9 +35,9 @@ impl Session {
         self.erase_queued(is_personal, step);
 
         // The messages count as delivered, so a read that is in progress discards its page.
-        let confirmed = self.offline.confirmed;
-        let last = self.offline.id_last;
-        self.commit(Change::OfflineSent(self.offline.count, last), step);
+        let confirmed = self.offline.confirmed();
+        let last = self.offline.id_last();
+        self.commit(Change::OfflineSent(self.offline.count(), last), step);
         self.commit(Change::OfflineConfirmed(last), step);
         self.continue_delivery(confirmed, step);
     }

@@ -52,6 +52,7 @@ pub mod submission;
 mod subscribing;
 pub mod subscription;
 pub mod subscription_repair;
+mod subscription_requests;
 mod suspension;
 mod transient;
 mod unacked;
@@ -60,8 +61,6 @@ pub mod unreplicated;
 pub mod verifiers;
 mod waiting;
 mod withdrawal;
-
-use std::collections::BTreeMap;
 
 use jid::{BareJid, Jid};
 use serde::{Deserialize, Serialize};
@@ -81,6 +80,7 @@ use crate::stanza::Stanza;
 use crate::store::{Page, Query, Reply, StoreError};
 use offline::OFFLINE;
 use roster::{REQUESTS, ROSTER};
+use stream_management::ExpiredResources;
 
 pub use crate::entities::machine::SmEvent;
 pub use erasure::erasure_writes;
@@ -94,6 +94,7 @@ pub use queued_messages::QueuedMessages;
 pub use removal::Generation;
 pub use resources::{Resource, Resources};
 pub use roster::{Item, Roster};
+pub use subscription_requests::SubscriptionRequests;
 use transient::TransientState;
 pub use unloaded::Unloaded;
 
@@ -112,13 +113,13 @@ pub struct Session {
     /// The contacts of the account.
     pub roster: Roster,
     /// Requests for a subscription that the user has not answered, by contact (RFC 6121 §3.1.3).
-    pub requests: BTreeMap<BareJid, Stanza>,
+    pub requests: SubscriptionRequests,
     /// Messages that wait in the store.
     pub offline: Offline,
     /// The greatest number given to a session so far.
     pub sid_last: SessionId,
     /// Managed sessions that have expired recently.
-    pub expired: Vec<stream_management::ExpiredResource>,
+    pub expired: ExpiredResources,
     /// The last number given to a message with copies in the queues of several clients.
     pub last_shared_number: u64,
     /// The id of the newest message in the account's archive (XEP-0313).
@@ -296,25 +297,22 @@ impl Machine for Session {
     }
 
     fn new(address: BareJid) -> Self {
-        let mut transient = TransientState::default();
-        transient.is_just_loaded = true;
-
         Self {
             address,
             exists: false,
             anonymous: false,
             resources: Resources::default(),
             roster: Roster::default(),
-            requests: BTreeMap::new(),
+            requests: SubscriptionRequests::default(),
             offline: Offline::default(),
             sid_last: SessionId::default(),
-            expired: vec![],
+            expired: ExpiredResources::default(),
             last_shared_number: 0,
             last_archive_id: 0,
             features: States::default(),
             #[cfg(feature = "next-version")]
             steps: 0,
-            transient,
+            transient: TransientState::just_loaded(),
         }
     }
 
@@ -339,9 +337,10 @@ impl Machine for Session {
         };
 
         self.roster = ROSTER.decode(owner, roster)?.into_iter().collect();
-        self.requests.extend(REQUESTS.decode(owner, requests)?);
-        self.offline.count = waiting.into_count()?;
-        self.offline.id_last = newest_id(offline)?;
+        for (contact, request) in REQUESTS.decode(owner, requests)? {
+            self.requests.set(contact, Some(request));
+        }
+        self.offline = Offline::stored(waiting.into_count()?, newest_id(offline)?);
         self.last_archive_id = newest_id(archive)?;
         self.features.restore(owner, states.into_map()?)?;
         // A journal is a receiver of events that are chained by hashes. Its head is the
@@ -359,8 +358,7 @@ impl Machine for Session {
 
     fn handle(&mut self, input: Input, step: &mut Step<'_, Self>) {
         let first = step.out.effects.len();
-        // No message is being delivered to several clients at the start of a step (`unacked.rs`).
-        self.transient.share = None;
+        self.transient.queuing.begin_step();
         // If the shared groups have changed, the roster follows now or in a timer.
         self.notice_groups(step);
 
@@ -470,12 +468,10 @@ impl Machine for Session {
     /// still repeats. This is called again when that number has decreased.
     fn on_takeover(&mut self, writes: usize, step: &mut Step<'_, Self>) {
         let first = step.out.effects.len();
-        self.transient.repeated_writes = writes;
+        self.transient.delivery.set_repeated_writes(writes);
         // For some seconds, connections repeat their unconfirmed stanzas. No new login may replace
         // their sessions until then.
-        if self.transient.repetitions_until == ClusterTime::default() {
-            self.transient.repetitions_until = step.now.after(closing::REPETITION_PERIOD);
-        }
+        self.transient.repetitions.begin(step.now);
 
         // The repeated writes can contain older heads of the journals, so the current heads are
         // written after them.
@@ -487,7 +483,7 @@ impl Machine for Session {
         // The former owner has sent offline messages that no client has confirmed. The connections
         // are asked for a report again. Without a client, the messages wait again.
         if self.offline.is_unconfirmed() && !self.resources.message_receivers().is_empty() {
-            self.await_written(self.offline.last_sent, step)
+            self.await_written(self.offline.last_sent(), step)
         } else {
             self.requeue_unconfirmed(step)
         }
@@ -523,13 +519,9 @@ impl Machine for Session {
     /// Whether the entity can end, and later be loaded from the store without a difference.
     fn is_idle(&self) -> bool {
         self.resources.is_empty()
-            && self.expired.is_empty()
+            && self.expired.next_timer().is_none()
             && self.features.next_timer().is_none()
-            && self.transient.pending_queries == 0
-            && self.transient.requests.next_timeout().is_none()
-            && self.transient.unstored.due().is_none()
-            && self.transient.groups.next_timer().is_none()
-            && self.reserve_timer().is_none()
+            && self.transient.is_idle()
     }
 
     fn next_timer(&self) -> Option<ClusterTime> {

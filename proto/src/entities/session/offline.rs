@@ -1,8 +1,9 @@
 //! Messages for absent users (XEP-0160), each with the time of its arrival (XEP-0203).
 
+mod counters;
+
 use jid::BareJid;
 use minidom::Element;
-use serde::{Deserialize, Serialize};
 
 use super::delivery::recipient_unavailable;
 use super::{Change, Session};
@@ -15,6 +16,7 @@ use crate::model::classify::classify;
 use crate::ns;
 use crate::stanza::{Condition, Facts, Stanza};
 use crate::xml::{Build, el};
+pub use counters::Offline;
 
 /// The application condition, in [`ns::MUSTER_ERRORS`], of the error for a message that does not
 /// fit into the offline store.
@@ -28,58 +30,6 @@ crate::store::table! {
     pub WAITING: Map<BareJid, ()> = "waiting", Codec::EMPTY,
     owner: Domain, removal: Erase, moved: Yes, readers: None, damaged: Skip,
     flags: [Paged, Unordered]
-}
-
-/// The state of the stored messages of an account.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Offline {
-    /// The number of messages that were not delivered yet.
-    pub count: u64,
-    /// The highest id so far.
-    pub id_last: u64,
-    /// Messages up to this id were sent to clients.
-    pub last_sent: u64,
-    /// Messages up to this id are at a client: it has acknowledged them, or they were written
-    /// to its connection.
-    pub confirmed: u64,
-    /// The number of messages that were sent and not all confirmed.
-    pub unconfirmed_count: u64,
-}
-
-impl Offline {
-    /// Marks this number of messages, up to this id, as sent.
-    pub(super) fn mark_sent(&mut self, count: u64, id: u64) {
-        self.count = self.count.saturating_sub(count);
-        // The same id again: there were fewer messages than counted.
-        if id > self.last_sent {
-            self.last_sent = id;
-            self.unconfirmed_count += count;
-        }
-    }
-
-    /// A client has the messages up to this id.
-    pub(super) fn confirm(&mut self, id: u64) {
-        self.confirmed = self.confirmed.max(id.min(self.last_sent));
-        if self.confirmed == self.last_sent {
-            self.unconfirmed_count = 0;
-        }
-    }
-
-    /// No client has the messages after this id: they wait again.
-    pub(super) fn requeue(&mut self, id: u64) {
-        self.last_sent = id;
-        self.count += std::mem::take(&mut self.unconfirmed_count);
-    }
-
-    /// Whether the store has no message for the account.
-    pub fn is_empty(&self) -> bool {
-        self.count == 0 && !self.is_unconfirmed()
-    }
-
-    /// Whether messages were sent that no client has confirmed.
-    pub(super) fn is_unconfirmed(&self) -> bool {
-        self.confirmed < self.last_sent
-    }
 }
 
 impl Session {
@@ -121,8 +71,7 @@ impl Session {
             stanza.push(&delay(domain.as_str(), step.date, Some("Offline Storage")));
         }
 
-        // The id is the date in microseconds, and always rises.
-        let id = (step.date.0 * 1_000).max(self.offline.id_last + 1);
+        let id = self.offline.next_id(step.date);
         let mut writes = vec![OFFLINE.append(&self.address, id, &stanza)];
         if self.offline.is_empty() {
             writes.push(WAITING.set(domain.as_str(), &self.address, &()));
@@ -136,9 +85,7 @@ impl Session {
             self.notify_features(None, &Event::StoredOffline(&stanza, id), step);
         }
 
-        // The message stays in memory until it is written, so that it can be delivered during an
-        // outage of the store.
-        self.transient.delivery.unwritten.push_back((id, stanza));
+        self.transient.delivery.keep_unwritten(id, stanza);
         step.persist_then(writes, move |session, step| {
             session.offline_written(id, step)
         });

@@ -81,7 +81,7 @@ impl Session {
             self.repeat_requests(step);
             self.send_own_presences(sid, step);
 
-            let requests: Vec<_> = self.requests.values().cloned().collect();
+            let requests: Vec<_> = self.requests.stanzas().cloned().collect();
             for request in requests {
                 self.deliver(sid, request, step); // §3.1.3: until it is answered
             }

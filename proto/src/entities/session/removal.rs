@@ -244,7 +244,7 @@ impl Session {
         }
         cancellations.extend(
             self.requests
-                .keys()
+                .senders()
                 .map(|contact| (PresenceType::Unsubscribed, contact.clone())),
         );
 

@@ -263,7 +263,7 @@ impl Session {
                             .is_some_and(|client| client.features.next_timer().is_none());
                 }
 
-                let confirmed = self.offline.confirmed;
+                let confirmed = self.offline.confirmed();
                 self.commit(Change::Acked(sid, h), step);
                 self.remove_copies(step);
                 // The acknowledgement can confirm offline messages, so that the
@@ -303,16 +303,7 @@ impl Session {
         let Some((resource, managed)) = found else {
             // If the session has expired recently, the refusal tells the client how many of its
             // stanzas were handled.
-            let known = |(sid, nonce)| {
-                self.expired
-                    .iter()
-                    .find(|ended| (ended.sid, ended.nonce) == (sid, nonce))
-            };
-
-            let h = stream_management::parse_resumption_id(id)
-                .and_then(known)
-                .map(|ended| ended.handled);
-            return step.socket(socket, ToSocket::NotResumed(h));
+            return step.socket(socket, ToSocket::NotResumed(self.expired.handled(id)));
         };
 
         // The client has acknowledged more since it sent this request. The old `h` would give new
@@ -365,7 +356,7 @@ impl Session {
             return self.close(sid, step);
         }
 
-        let confirmed = self.offline.confirmed;
+        let confirmed = self.offline.confirmed();
         self.commit(Change::Attached(sid, socket, h), step);
         self.withdraw_answers_to_outsider(sid, step);
         // Queued stanzas that features now withhold, such as those of a blocked sender, are removed
@@ -515,7 +506,7 @@ impl Session {
             self.expire(sid, step);
         }
 
-        if self.expired.iter().any(|ended| ended.until <= step.now) {
+        if self.expired.next_timer().is_some_and(|at| at <= step.now) {
             self.commit(Change::ExpiredPruned(step.now), step);
         }
     }
@@ -530,20 +521,13 @@ impl Session {
             .resources
             .iter()
             .filter_map(|resource| resource.features.next_timer());
-        let ended = self.expired.iter().map(|ended| ended.until);
 
         let timers = [
             detached.min(),
-            ended.min(),
+            self.expired.next_timer(),
             features.min(),
             self.features.next_timer(),
-            self.transient.requests.next_timeout(),
-            self.transient.unstored.due(),
-            self.transient.delivery.timer(),
-            self.transient.copies_due,
-            self.transient.windows.next_timer(),
-            self.transient.groups.next_timer(),
-            self.reserve_timer(),
+            self.transient.next_timer(),
         ];
         timers.into_iter().flatten().min()
     }

@@ -70,7 +70,7 @@ impl Session {
                 .personal(other)
                 .is_some_and(|item| item.to || item.from || item.ask && !is_sender)
                 || self.roster.is_shared(other)
-                || is_sender && self.requests.contains_key(other)
+                || is_sender && self.requests.get(other).is_some()
         };
 
         match env.options.host(other.domain().as_str()) {
@@ -197,7 +197,12 @@ impl Session {
                 )
                 .stops()
             };
-            let stopped: Vec<_> = self.requests.keys().filter(is_stopped).cloned().collect();
+            let stopped: Vec<_> = self
+                .requests
+                .senders()
+                .filter(is_stopped)
+                .cloned()
+                .collect();
             for from in stopped {
                 self.discard_request(from, step);
             }

@@ -17,7 +17,7 @@ use super::bounces::without_content;
 use super::{Change, Session};
 use crate::base::write_queue::QueueState;
 use crate::entities::hooks::{FEATURES, FeatureChange, State};
-use crate::entities::machine::{Input, Machine, Step};
+use crate::entities::machine::{ClusterTime, Input, Machine, Step};
 use crate::entities::sm_queue::UnackedStanza;
 use crate::model::classify::classify;
 use crate::stanza::Stanza;
@@ -71,6 +71,26 @@ impl State for StoredCopies {
     }
 }
 
+/// The time at which unacknowledged messages get their copies.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct CopyTimer(Option<ClusterTime>);
+
+impl CopyTimer {
+    pub(super) fn due(self) -> Option<ClusterTime> {
+        self.0
+    }
+
+    /// Stores the copies of all waiting messages after [`IN_TRANSIT_TIME_MAX`], unless the clients
+    /// acknowledge them first.
+    pub(super) fn start(&mut self, since: ClusterTime) {
+        self.0.get_or_insert(since.after(IN_TRANSIT_TIME_MAX));
+    }
+
+    fn stop(&mut self) {
+        self.0 = None;
+    }
+}
+
 /// The field of [`FEATURES`] that has a copy.
 fn field(group: u64) -> String {
     format!("{}\n{group}", StoredCopies::NAME)
@@ -114,23 +134,16 @@ impl Session {
         self.write_copies(copies, step);
     }
 
-    /// Stores the copies of all waiting messages after [`IN_TRANSIT_TIME_MAX`], unless the clients
-    /// acknowledge them first.
-    pub(super) fn store_copies_later(&mut self, step: &Step<'_, Self>) {
-        let due = step.now.after(IN_TRANSIT_TIME_MAX);
-        self.transient.copies_due.get_or_insert(due);
-    }
-
     /// Stores the copies of the messages that have waited for `time_min` or longer.
     pub(super) fn store_copies(&mut self, time_min: Duration, step: &mut Step<'_, Self>) {
-        self.transient.copies_due = None;
+        self.transient.copy_timer.stop();
         if !step.out.is_unrecorded {
             return;
         }
         // These messages are acknowledged already, so their copies must not fill the queue of a
         // store that is behind.
         if step.queue != QueueState::Normal {
-            return self.store_copies_later(step);
+            return self.transient.copy_timer.start(step.now);
         }
 
         let (late, recent): (Vec<_>, Vec<_>) = self
@@ -142,13 +155,20 @@ impl Session {
         let oldest_recent = recent.iter().map(|it| it.at).min();
         let copies = self.missing_copies(late.into_iter(), step);
 
-        self.transient.copies_due = oldest_recent.map(|at| at.after(IN_TRANSIT_TIME_MAX));
+        if let Some(sent_at) = oldest_recent {
+            self.transient.copy_timer.start(sent_at);
+        }
         self.write_copies(copies, step);
     }
 
-    /// Handles the timer of [`Session::store_copies_later`].
+    /// Handles the [`CopyTimer`].
     pub(super) fn store_due_copies(&mut self, step: &mut Step<'_, Self>) {
-        if self.transient.copies_due.is_some_and(|at| at <= step.now) {
+        if self
+            .transient
+            .copy_timer
+            .due()
+            .is_some_and(|at| at <= step.now)
+        {
             self.store_copies(IN_TRANSIT_TIME_MAX, step);
         }
     }
@@ -183,10 +203,10 @@ impl Session {
     /// Removes the copies of the messages that wait no longer. The caller has removed stanzas from
     /// a queue, and has delivered them again where that is needed.
     pub(super) fn remove_copies(&mut self, step: &mut Step<'_, Self>) {
-        if self.transient.copies_due.is_some()
+        if self.transient.copy_timer.due().is_some()
             && self.resources.queues().all(|it| it.queue.is_empty())
         {
-            self.transient.copies_due = None;
+            self.transient.copy_timer.stop();
         }
         let Some(copies) = self.features.get::<StoredCopies>() else {
             return;

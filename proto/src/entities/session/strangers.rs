@@ -16,11 +16,6 @@ use crate::entities::machine::{Env, Machine, Step};
 use crate::stanza::Stanza;
 use crate::store::Write;
 
-/// Bytes of the subscription requests that wait for the user's answer; each login brings them
-/// again. Requests for a full roster fit.
-const REQUESTS_BYTES_MAX: usize = 2 * 1024 * 1024;
-/// One origin may use [`REQUESTS_BYTES_MAX`] divided by this number.
-const REQUESTS_DIVISOR: usize = 8;
 /// In a full offline store, an origin may still have `offline_messages_max` divided by this number.
 const OFFLINE_DIVISOR: u64 = 100;
 
@@ -88,7 +83,7 @@ impl Session {
     /// who may use all of it. Strangers who have not filled the store may use half of the reserve.
     pub(super) fn fits_offline_store(&self, message: &Stanza, env: &Env<'_>) -> bool {
         let max = env.options.limits.offline_messages_max as u64;
-        match self.offline.count.checked_sub(max) {
+        match self.offline.count().checked_sub(max) {
             _ if self.anonymous => false,
             None => true,
             Some(excess) if self.relation(message.from.as_ref()) == Relation::Contact => {
@@ -108,7 +103,7 @@ impl Session {
         message: &Stanza,
         step: &mut Step<'_, Self>,
     ) -> Option<Write> {
-        let change = if self.offline.count < step.options.limits.offline_messages_max as u64 / 2 {
+        let change = if self.offline.count() < step.options.limits.offline_messages_max as u64 / 2 {
             self.features.get::<OfflineSenders>().map(|_| None)?
         } else if self.relation(message.from.as_ref()) == Relation::Contact {
             return None;
@@ -139,32 +134,5 @@ impl Session {
         (count < max as u64 / OFFLINE_DIVISOR
             && senders.is_none_or(|senders| senders.0.len() < max))
         .then_some(origin)
-    }
-
-    /// Whether one more subscription request of this sender can wait for the user's answer.
-    /// Contacts have 50 % more space.
-    pub(super) fn fits_subscription_request(&self, from: &Jid, env: &Env<'_>) -> bool {
-        let origin = env.options.quota_key(from);
-        let count_max = env.options.limits.roster_items_max;
-
-        let mut all = 0;
-        let mut own = 0;
-        for (sender, request) in &self.requests {
-            all += request.bytes();
-            own += if env.options.quota_key(sender) == origin {
-                request.bytes()
-            } else {
-                0
-            };
-        }
-
-        match self.relation(Some(from)) {
-            Relation::Contact => all <= REQUESTS_BYTES_MAX + REQUESTS_BYTES_MAX / 2,
-            Relation::Room | Relation::Stranger => {
-                all <= REQUESTS_BYTES_MAX
-                    && own <= REQUESTS_BYTES_MAX / REQUESTS_DIVISOR
-                    && self.requests.len() < count_max
-            }
-        }
     }
 }

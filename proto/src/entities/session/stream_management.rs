@@ -16,6 +16,8 @@ use crate::xml::{Build, el};
 
 /// Separates the parts of a guest's resumption id. No other id contains it.
 pub(super) const GUEST_SEPARATOR: char = '.';
+/// The number of expired sessions that are remembered for one account.
+const EXPIRED_MAX: usize = 4;
 
 /// An expired resource, so that its client can still learn which stanzas were handled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -28,6 +30,36 @@ pub struct ExpiredResource {
     pub handled: u32,
     /// The entry is removed at this time.
     pub until: ClusterTime,
+}
+
+/// The managed sessions of an account that have expired recently, oldest first.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct ExpiredResources(Vec<ExpiredResource>);
+
+impl ExpiredResources {
+    /// Remembers a session that can no longer be resumed, until its `until`.
+    pub(super) fn add(&mut self, expired: ExpiredResource) {
+        self.0.push(expired);
+        self.0.drain(..self.0.len().saturating_sub(EXPIRED_MAX));
+    }
+
+    /// Removes the entries whose time has passed.
+    pub(super) fn prune(&mut self, now: ClusterTime) {
+        self.0.retain(|expired| expired.until > now);
+    }
+
+    /// The time at which the next entry must be removed. `None`: the list is empty.
+    pub(super) fn next_timer(&self) -> Option<ClusterTime> {
+        self.0.iter().map(|expired| expired.until).min()
+    }
+
+    /// The number of handled stanzas of the session with this resumption id.
+    pub(super) fn handled(&self, id: &str) -> Option<u32> {
+        let named = parse_resumption_id(id)?;
+        let expired = self.0.iter().find(|it| (it.sid, it.nonce) == named)?;
+        Some(expired.handled)
+    }
 }
 
 /// The id for resumption. Clients do not interpret it, and it is only valid for this account.

@@ -24,7 +24,7 @@ impl Session {
     /// The personal subscription state between the user and a contact. Shared
     /// groups do not change it.
     pub fn subscription_state(&self, contact: &BareJid) -> State {
-        let pending_in = self.requests.contains_key(contact);
+        let pending_in = self.requests.get(contact).is_some();
         match self.roster.personal(contact) {
             Some(item) => State {
                 to: item.to,
@@ -176,7 +176,8 @@ impl Session {
             }
 
             // The waiting requests have a size limit, with a share for each sender.
-            if !self.fits_subscription_request(&contact, step) {
+            let relation = self.relation(Some(&contact));
+            if !self.requests.has_room_for(&contact, relation, step) {
                 let text =
                     "Too many requests wait for the answer of this user. Please try again later.";
                 return step.refuse(

@@ -3,11 +3,13 @@
 
 use super::Session;
 use super::budget::Budget;
+use super::closing::RepetitionPeriod;
 use super::daily_quota::UnstoredUsage;
 use super::offline_delivery::OfflineDelivery;
 use super::pacing::Windows;
 use super::shared_groups::GroupProgress;
-use super::unacked::SharedDelivery;
+use super::stored_copies::CopyTimer;
+use super::unacked::Queuing;
 use crate::entities::hooks::{Requests, Transient};
 use crate::entities::machine::{ClusterTime, Effect, SessionId, Step, Then, Timestamp};
 use crate::model::archive;
@@ -17,28 +19,23 @@ use crate::stanza::Stanza;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct TransientState {
     /// The number of open queries to the store.
-    pub(super) pending_queries: usize,
-    /// The number of writes of a former owner that are being repeated. They can
-    /// contain stored messages.
-    pub(super) repeated_writes: usize,
-    /// Until this time connections may repeat the stanzas that a former owner has not confirmed.
-    pub(super) repetitions_until: ClusterTime,
+    pending_queries: usize,
+    /// The time in which connections may repeat the stanzas that a former owner has not confirmed.
+    pub(super) repetitions: RepetitionPeriod,
     /// The remaining budget of the account for messages.
-    pub(super) budget: Budget,
+    pub(crate) budget: Budget,
     /// The usage of the daily quota that is not stored yet.
     pub(super) unstored: UnstoredUsage,
     /// The delivery of stored messages.
     pub(super) delivery: OfflineDelivery,
     /// The time at which unacknowledged messages get their stored copies.
-    pub(super) copies_due: Option<ClusterTime>,
+    pub(super) copy_timer: CopyTimer,
     /// The open probes, joins and queries of clients.
     pub(super) windows: Windows,
     /// The progress in following the shared groups.
     pub(super) groups: GroupProgress,
-    /// The message that is being delivered to several clients.
-    pub(super) share: Option<SharedDelivery>,
-    /// Sessions whose queue exceeds its limit. They end with this step.
-    pub(super) overflowing: Vec<SessionId>,
+    /// What the current step has added to the queues of managed clients.
+    pub(super) queuing: Queuing,
     /// Whether the machine comes from the store and has not finished its first input. The load
     /// began after that input was sent.
     pub(super) is_just_loaded: bool,
@@ -50,18 +47,36 @@ pub(crate) struct TransientState {
     upload_last: u64,
 }
 
-impl Session {
-    /// A number for an upload that is higher than those before.
-    pub fn next_upload(&mut self, now: Timestamp) -> u64 {
-        self.transient.upload_last = archive::next_id(self.transient.upload_last, now);
-        self.transient.upload_last
-    }
-}
-
 impl TransientState {
-    /// Whether messages may be in the process of being stored.
-    pub(super) fn is_storing(&self) -> bool {
-        !self.delivery.unwritten.is_empty() || self.repeated_writes > 0
+    /// The state of a machine that comes from the store.
+    pub(super) fn just_loaded() -> Self {
+        Self {
+            is_just_loaded: true,
+            ..Self::default()
+        }
+    }
+
+    /// Whether no operation keeps an account without clients in memory.
+    pub(super) fn is_idle(&self) -> bool {
+        self.pending_queries == 0
+            && self.requests.next_timeout().is_none()
+            && self.unstored.due().is_none()
+            && self.groups.next_timer().is_none()
+            && self.budget.reserve_timer().is_none()
+    }
+
+    /// The earliest timer of all parts.
+    pub(super) fn next_timer(&self) -> Option<ClusterTime> {
+        let timers = [
+            self.requests.next_timeout(),
+            self.unstored.due(),
+            self.delivery.timer(),
+            self.copy_timer.due(),
+            self.windows.next_timer(),
+            self.groups.next_timer(),
+            self.budget.reserve_timer(),
+        ];
+        timers.into_iter().flatten().min()
     }
 }
 
@@ -82,6 +97,12 @@ impl Session {
     /// As [`Self::transient`], for reading.
     pub fn transient_ref(&self) -> &Transient {
         &self.transient.features
+    }
+
+    /// A number for an upload that is higher than those before.
+    pub fn next_upload(&mut self, now: Timestamp) -> u64 {
+        self.transient.upload_last = archive::next_id(self.transient.upload_last, now);
+        self.transient.upload_last
     }
 
     /// Takes out the state that a snapshot lacks, and returns a closure that puts it into a session
@@ -173,7 +194,7 @@ impl Session {
             then(session, answer, step);
             session.finish_step(first, step);
             if session.transient.pending_queries == 0 {
-                session.transient.delivery.removed.clear();
+                session.transient.delivery.forget_removed();
             }
         })
     }

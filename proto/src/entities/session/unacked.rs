@@ -18,9 +18,25 @@ use crate::entities::session::resume::with_delay;
 use crate::entities::sm_queue::{self, SmQueue, UnackedStanza};
 use crate::stanza::{Condition, Facts, Kind, MessageType, Stanza};
 
+/// What the current step has added to the queues of managed clients.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Queuing {
+    /// The message that is being delivered to several clients.
+    share: Option<SharedDelivery>,
+    /// Sessions whose queue exceeds its limit. They end with this step.
+    overflowing: Vec<SessionId>,
+}
+
+impl Queuing {
+    /// No message is being delivered at the start of a step, even if the last step has panicked.
+    pub(super) fn begin_step(&mut self) {
+        self.share = None;
+    }
+}
+
 /// A message that is being delivered to several clients of the account.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct SharedDelivery {
+struct SharedDelivery {
     number: u64,
     /// A client without stream management got it, which is the best possible confirmation.
     read: bool,
@@ -62,7 +78,7 @@ impl Session {
         deliver: impl FnOnce(&mut Self, &mut Step<'_, Self>) -> T,
     ) -> T {
         let number = self.last_shared_number + 1;
-        let outer = self.transient.share.replace(SharedDelivery {
+        let outer = self.transient.queuing.share.replace(SharedDelivery {
             number,
             ..SharedDelivery::default()
         });
@@ -70,13 +86,13 @@ impl Session {
         let archived_before = self.last_archive_id;
         let result = deliver(self, step);
 
-        let share = std::mem::replace(&mut self.transient.share, outer).unwrap_or_default();
+        let share = std::mem::replace(&mut self.transient.queuing.share, outer).unwrap_or_default();
         if share.read && share.queued {
             self.commit(Change::SharedReceived(number), step);
         } else if share.outlives_session && step.out.is_unrecorded {
             let is_archived = self.last_archive_id != archived_before;
             if share.is_in_transit && is_archived {
-                self.store_copies_later(step);
+                self.transient.copy_timer.start(step.now);
             } else {
                 self.store_copy(number, step);
             }
@@ -99,6 +115,7 @@ impl Session {
 
         let copy_group = self
             .transient
+            .queuing
             .share
             .as_mut()
             .filter(|_| matches!(stanza.kind, Kind::Message(_)));
@@ -118,7 +135,7 @@ impl Session {
         managed.send(&stanza, resource.socket, step);
         // The id is not 0 while an offline message is being delivered. The acknowledgement then
         // removes it from the store.
-        let offline_id = self.transient.delivery.id;
+        let offline_id = self.transient.delivery.current_id();
         let copy_group = copy_group.map_or(0, |copy_group| {
             copy_group.queued = true;
             copy_group.is_in_transit |= managed.is_attached();
@@ -139,21 +156,23 @@ impl Session {
         );
 
         // The session ends at the end of this step, in `end_overflowing`.
-        if self.is_queue_overflowing(sid, step) && !self.transient.overflowing.contains(&sid) {
-            self.transient.overflowing.push(sid);
+        if self.is_queue_overflowing(sid, step)
+            && !self.transient.queuing.overflowing.contains(&sid)
+        {
+            self.transient.queuing.overflowing.push(sid);
         }
     }
 
     /// Like [`Session::write`], for a stanza that was held back. Its acknowledgement does not
     /// confirm the message that is being delivered in this step.
     pub fn write_held(&mut self, sid: SessionId, stanza: Stanza, step: &mut Step<'_, Self>) {
-        let share = self.transient.share.take();
-        let offline_id = std::mem::take(&mut self.transient.delivery.id);
+        let share = self.transient.queuing.share.take();
+        let offline_id = self.transient.delivery.replace_current_id(0);
 
         self.write(sid, stanza, step);
 
-        self.transient.share = share;
-        self.transient.delivery.id = offline_id;
+        self.transient.queuing.share = share;
+        self.transient.delivery.replace_current_id(offline_id);
     }
 
     /// Removes the stanzas that a resuming client may not get any more. The client has received
@@ -235,7 +254,7 @@ impl Session {
 
     /// Ends sessions whose queue exceeds its limit.
     pub(super) fn end_overflowing(&mut self, step: &mut Step<'_, Self>) {
-        while let Some(sid) = self.transient.overflowing.pop() {
+        while let Some(sid) = self.transient.queuing.overflowing.pop() {
             self.expire(sid, step);
         }
     }

@@ -157,7 +157,7 @@ impl Session {
         copies: Vec<(SessionId, Option<SocketCopy>)>,
         features: &Features,
     ) -> Then<Self, ()> {
-        let confirmed = self.offline.confirmed;
+        let confirmed = self.offline.confirmed();
         let mut lost = Vec::new();
         for (sid, copy) in copies {
             if copy.and_then(|copy| self.apply_copy(sid, copy)).is_none() {
@@ -181,7 +181,7 @@ impl Session {
         }
 
         Box::new(move |session, (), step| {
-            if session.offline.confirmed > confirmed {
+            if session.offline.confirmed() > confirmed {
                 session.continue_delivery(confirmed, step);
             }
             for sid in lost {

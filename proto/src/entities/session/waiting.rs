@@ -31,10 +31,10 @@ impl Session {
         let mut writes = Vec::new();
         for id in ids {
             // Another search can have read the same entry, which must leave the count only once.
-            if !self.transient.delivery.removed.insert(id) {
+            if !self.transient.delivery.mark_removed(id) {
                 continue;
             }
-            if id > self.offline.last_sent {
+            if id > self.offline.last_sent() {
                 self.commit(Change::OfflineBypassed, step);
             }
             writes.push(OFFLINE.remove(&self.address, id));
@@ -43,14 +43,11 @@ impl Session {
             return;
         }
 
-        let delivery = &mut self.transient.delivery;
-        delivery
-            .unwritten
-            .retain(|(id, _)| !delivery.removed.contains(id));
+        self.transient.delivery.drop_removed();
         if self.offline.is_empty() {
             writes.push(WAITING.remove(self.address.domain().as_str(), &self.address));
         }
-        // The continuation counts as a pending query, so `removed` outlasts the write.
+        // The continuation counts as a pending query, so the marks outlast the write.
         step.persist_then(writes, |_, _| {});
     }
 

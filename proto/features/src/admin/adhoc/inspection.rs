@@ -136,7 +136,7 @@ fn account(cx: &mut Cx<'_, '_>, iq: &Stanza) -> IqAnswer {
     };
     let details = AccountDetails {
         contacts: session.roster.len() as u64,
-        waiting: session.offline.count,
+        waiting: session.offline.count(),
         last_active: seen,
         clients: session
             .resources

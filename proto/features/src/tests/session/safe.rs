@@ -324,7 +324,7 @@ fn a_new_owner_delivers_stored_messages_before_newer_ones() {
         panic!()
     };
     with_env(|step| then(&mut heir, Ok(Reply::Page(vec![])), step));
-    assert_eq!(heir.offline.count, 1);
+    assert_eq!(heir.offline.count(), 1);
     // An unreadable message does not delay the others.
     let mut heir = session.clone();
     let Some(Effect::Query(_, then)) = with_env(|step| heir.on_takeover(0, step))
