@@ -111,6 +111,6 @@ impl NodeContainer for Session {
     }
 
     fn charge_events(&mut self, by: &BareJid, bytes: usize, step: &mut Step<'_, Self>) -> bool {
-        self.may_publish(by, bytes, step)
+        self.transient.budget.may_publish(by, bytes, step)
     }
 }

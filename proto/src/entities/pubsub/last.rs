@@ -121,7 +121,10 @@ fn delay(cx: &mut Cx<'_, '_>, to: &Jid, basis: Basis, names: Vec<String>, wait: 
     if !is_full || replaced.is_some() {
         cx.change::<DelayedItems>(&(replaced, Some(new)));
     }
-    cx.session.report_items(contact, is_full, cx.step);
+    cx.session
+        .transient
+        .budget
+        .report(contact, "work_per_minute_max", is_full, cx.step);
 }
 
 /// Sends the delayed last items whose time has come.
@@ -346,7 +349,10 @@ fn send<C: NodeContainer>(
     }
     if let Some((account, step)) = session.account_mut(step)
         && !account.is_own(to)
-        && let wait = account.delay_of_items(&to.to_bare(), bytes, step)
+        && let wait = account
+            .transient
+            .budget
+            .delay_of_items(&to.to_bare(), bytes, step)
         && !wait.is_zero()
     {
         return delay(&mut Cx::of_account(account, step), to, basis, names, wait);

@@ -314,7 +314,9 @@ impl Notifications {
         }
         let receivers = self.contacts.len() + self.unfiltered.len() + self.subscribers.len();
         session.charge_sending(self.bytes() * receivers, step);
-        if !session.may_notify_strangers(self.bytes() * self.strangers.len(), step) {
+        let bytes = self.bytes() * self.strangers.len();
+        let budget = &mut session.transient.budget;
+        if !budget.may_notify_strangers(&session.address, bytes, step) {
             self.strangers.clear();
         }
         self.deliver(session, step);

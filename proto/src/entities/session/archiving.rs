@@ -41,6 +41,6 @@ impl Archiving for Session {
     }
 
     fn long_search(&mut self, _: Option<&Jid>, _: &Env<'_>) -> Option<&mut LongSearch> {
-        Some(self.long_search())
+        Some(self.transient.budget.long_search())
     }
 }

@@ -110,13 +110,17 @@ impl Session {
                 .resources
                 .queues()
                 .all(|queue| queue.missed() < Some(missed_max));
-        if !has_room || !self.may_bounce(&from, env) {
+        if !has_room {
+            return false;
+        }
+        let relation = self.relation(Some(&from));
+        if !self.transient.budget.may_bounce(&from, relation, env) {
             return false;
         }
 
         remove_text(stanza);
         // The sender chooses its resource. A client needs it only for the occupant of a room.
-        if self.relation(Some(&from)) != Relation::Room {
+        if relation != Relation::Room {
             stanza.from = Some(from.to_bare().into());
         }
         true

@@ -108,7 +108,7 @@ impl Session {
         }
 
         let address_kind = self.address_kind(stanza.to.as_ref(), step);
-        // The rate limits of the account apply (`budget.rs`), and then the restrictions for
+        // The rate limits of the account apply (`charges.rs`), and then the restrictions for
         // anonymous users (`guests.rs`).
         let charged = if is_closing {
             self.charge_at_close(sid, &stanza, address_kind, step)

@@ -17,6 +17,7 @@ mod backlog;
 mod binding;
 pub mod bounces;
 pub(crate) mod budget;
+mod charges;
 mod client;
 mod closing;
 pub(crate) mod daily_quota;
@@ -538,7 +539,7 @@ impl Machine for Session {
         // The next three calls forget a recovered allowance for entering rooms, follow changed
         // shared groups, and show clients of other sites as unavailable if their presence was
         // not repeated in time.
-        self.expire_reserve(step);
+        self.transient.budget.expire_reserve(step);
         self.on_groups_timer(step);
         self.hide_doubted(step);
         self.release_deferred(step);

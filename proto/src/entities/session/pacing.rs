@@ -170,7 +170,7 @@ impl Session {
             && bytes <= DEFERRED_BYTES_MAX
             // The end of the sessions would execute all lasting stanzas at once. `may_owe` limits
             // the debt that this would leave.
-            && (points == 0 || self.may_owe(all_points, step));
+            && (points == 0 || self.transient.budget.may_owe(all_points, step) || self.is_exempt(step));
         // Keeping the stanza costs a little work, and can slow the client down. This fails only if
         // the stanza does not fit.
         if let Err(error) = self.charge_deferral(sid, stanza, fits, step) {

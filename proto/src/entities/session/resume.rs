@@ -322,7 +322,7 @@ impl Session {
 
         // Each resumption sends the whole queue again, so the account has a rate
         // limit for these bytes.
-        if !self.may_replay(bytes, step) {
+        if !self.transient.budget.may_replay(bytes, step) {
             let reason = "your session was resumed too often; please wait some seconds";
             let reason = StreamError::with_text(StreamCondition::ResourceConstraint, reason);
             return step.socket(socket, ToSocket::End(reason));

@@ -13,13 +13,13 @@ use std::time::Duration;
 
 use jid::{BareJid, Jid};
 
-use super::{MINUTE, Session, message_rate, points, work_rate};
+use super::{Budget, MINUTE, message_rate, points, time, work_rate};
 use crate::base::token_bucket::{Rate, TokenBucket};
 use crate::entities::machine::{Env, Step};
 use crate::entities::pubsub::quota::event_rate;
+use crate::entities::session::Session;
 use crate::entities::session::strangers::Relation;
-use crate::ns;
-use crate::stanza::{Condition, Facts, IqType, Kind, MessageType, Stanza, StanzaError};
+use crate::stanza::{Condition, Stanza, StanzaError};
 
 /// Other users with their own budget at an account.
 const USERS_MAX: usize = 10_000;
@@ -65,51 +65,51 @@ pub(super) struct SenderBudget {
     unanswered: u16,
 }
 
-impl Session {
+impl Budget {
     fn budget_of(&mut self, relation: Relation) -> &mut SenderBudget {
-        &mut self.transient.budget.extra.get_or_insert_default().senders[relation as usize]
+        &mut self.extra.get_or_insert_default().senders[relation as usize]
     }
 
     /// Whether strangers who have subscribed to nodes of the account may get so many
     /// bytes of events now.
-    pub(crate) fn may_notify_strangers(&mut self, bytes: usize, step: &mut Step<'_, Self>) -> bool {
+    pub(crate) fn may_notify_strangers(
+        &mut self,
+        account: &BareJid,
+        bytes: usize,
+        step: &mut Step<'_, Session>,
+    ) -> bool {
         let points = bytes as u64 / points::SENT_BYTES;
-        let now = Duration::from_millis(step.now.0);
+        let rate = work_rate(&step.options.limits);
         let may = points == 0
-            || self.budget_of(Relation::Stranger).events.take(
-                points,
-                &work_rate(&step.options.limits),
-                now,
-            );
+            || self
+                .budget_of(Relation::Stranger)
+                .events
+                .take(points, &rate, time(step));
 
         if !may {
-            // The step only reports the excess. The entity counts and logs it.
-            step.out.budget_excess = Some(self.transient.budget.excess(
-                self.address.clone(),
-                "work_per_minute_max",
-                true,
-                step,
-            ));
+            self.report(account.clone(), "work_per_minute_max", true, step);
         }
 
         may
     }
 
     /// Whether a client gets the waiting subscription requests without charge once more.
-    pub(super) fn try_free_login(&mut self, env: &Env<'_>) -> bool {
-        self.budget_of(Relation::Stranger).logins.take(
-            1,
-            &FREE_LOGINS,
-            Duration::from_millis(env.now.0),
-        )
+    pub(in crate::entities::session) fn try_free_login(&mut self, env: &Env<'_>) -> bool {
+        self.budget_of(Relation::Stranger)
+            .logins
+            .take(1, &FREE_LOGINS, time(env))
     }
 
     /// Charges a stopped bounce to its sender. Returns `false` if the budget is used up.
-    pub(in crate::entities::session) fn may_bounce(&mut self, from: &Jid, env: &Env<'_>) -> bool {
-        let now = Duration::from_millis(env.now.0);
+    pub(in crate::entities::session) fn may_bounce(
+        &mut self,
+        from: &Jid,
+        relation: Relation,
+        env: &Env<'_>,
+    ) -> bool {
+        let now = time(env);
         // The prefix gives the origin another bucket than that for its events.
         let origin = format!("bounces {}", env.options.quota_key(from));
-        let relation = self.relation(Some(from));
 
         self.budget_of(relation)
             .bounces
@@ -121,43 +121,30 @@ impl Session {
             && self.budget_of(relation).bounces.take(1, &BOUNCES, now)
     }
 
-    /// Does work that another user has paid for. The account is not charged.
-    pub(crate) fn without_charge(&mut self, work: impl FnOnce(&mut Self)) {
-        let before = self.transient.budget.work;
-        work(self);
-        self.transient.budget.work = before;
-    }
-
     /// Charges a client's answer to the budget of the requester. `None`: the account
     /// pays for this stanza.
     ///
     /// `Session::charge` calls this first, because a client must answer every IQ request.
-    /// `may_receive` has counted the requests of rooms and strangers in `unanswered`, and each such
-    /// request pays for one answer.
-    pub(super) fn charge_requester(
+    /// `charge_sender` has counted the requests of rooms and strangers in `unanswered`, and each
+    /// such request pays for one answer.
+    pub(in crate::entities::session) fn charge_requester(
         &mut self,
         answer: &Stanza,
-        step: &mut Step<'_, Self>,
+        relation: Relation,
+        step: &mut Step<'_, Session>,
     ) -> Option<Result<(), StanzaError>> {
-        if !matches!(answer.kind, Kind::Iq(IqType::Result | IqType::Error))
-            // Without `extra`, no request has been counted.
-            || self.transient.budget.extra.is_none()
-        {
-            return None;
-        }
-
-        let now = Duration::from_millis(step.now.0);
+        let now = time(step);
         let rate = message_rate(&step.options.limits);
-        let budget = self.budget_of(self.relation(answer.to.as_ref()));
+        let budget = self.budget_of(relation);
         budget.unanswered = budget.unanswered.checked_sub(1)?;
 
         if budget.answers.wait_time(0, &rate, now) > MINUTE {
-            step.out.budget_excess = Some(self.transient.budget.excess(
+            self.report(
                 answer.to.as_ref()?.to_bare(),
                 "sent_bytes_per_minute_max",
                 true,
                 step,
-            ));
+            );
             return Some(Err(Condition::ResourceConstraint.into()));
         }
 
@@ -173,9 +160,9 @@ impl Session {
         &mut self,
         by: &BareJid,
         bytes: usize,
-        step: &mut Step<'_, Self>,
+        step: &mut Step<'_, Session>,
     ) -> bool {
-        let now = Duration::from_millis(step.now.0);
+        let now = time(step);
         let rate = event_rate(&step.options.limits);
         if self
             // `quota_key` is the account of a local user. All users of another
@@ -186,117 +173,45 @@ impl Session {
             return true;
         }
 
-        step.out.budget_excess = Some(self.transient.budget.excess(
-            by.clone(),
-            "room_sent_bytes_per_minute_max",
-            true,
-            step,
-        ));
+        self.report(by.clone(), "room_sent_bytes_per_minute_max", true, step);
         false
     }
 
-    /// Whether the budget of the sender allows this stanza to the account now.
+    /// Charges a stanza for the account to its sender. `copies` is the cost of the copies for the
+    /// account's clients. `is_full`: the queue of a disconnected client is full.
     ///
-    /// `filter_and_deliver` calls this for each inbound stanza, and refuses the stanza after
-    /// `false`. There are three reasons: a stranger would add to the full queue of a disconnected
-    /// client, the answers to such senders have used up their budget, or the copies for the
-    /// account's many clients have.
-    pub(in crate::entities::session) fn may_receive(
+    /// # Errors
+    /// The name of the limit that refuses the stanza.
+    pub(in crate::entities::session) fn charge_sender(
         &mut self,
         stanza: &Stanza,
-        step: &mut Step<'_, Self>,
-    ) -> bool {
-        let is_for_one_client = || stanza.to.as_ref().is_some_and(Jid::is_full);
-        let copies = match stanza.kind {
-            // The other clients get no copies of notifications and of results from archives.
-            Kind::Message(MessageType::Headline) if is_for_one_client() => 0,
-            Kind::Message(MessageType::Normal)
-                if stanza.facts & (Facts::RESULT | Facts::BODY) == Facts::RESULT
-                    && is_for_one_client() =>
-            {
-                0
-            }
-            // The backlog of another site arrives faster than its senders have written it.
-            Kind::Message(_) if step.backlog_time().is_some() => 0,
-            // The account is in `limits.exempt_accounts`.
-            Kind::Message(_) if self.is_exempt(step) => 0,
-            Kind::Message(MessageType::Chat | MessageType::Normal | MessageType::Headline) => {
-                // This is 0 unless the account has more than `CLIENTS_FREE` clients.
-                self.copy_cost(stanza)
-            }
-            // No client gets this stanza.
-            Kind::Iq(_)
-                if !self
-                    .resources
-                    .iter()
-                    .any(|client| stanza.to.as_ref() == Some(&client.jid)) =>
-            {
-                return true;
-            }
-            _ => 0,
-        };
-
-        // An answer cannot be refused with an error, and a connected client may wait for it.
-        let is_awaited = || {
-            stanza.is_answer()
-                && self
-                    .resources
-                    .iter()
-                    .any(|client| client.is_attached() && stanza.to.as_ref() == Some(&client.jid))
-        };
-        // `has_full_queue`: the queue of a disconnected client that can still resume is full.
-        let is_full = self.resources.has_full_queue(step) && !is_awaited();
-
-        // The account itself asks its user to approve the subscription of a
-        // stranger (XEP-0060 §8.6).
-        let is_form = || {
-            stanza.kind == Kind::Message(MessageType::Normal)
-                && stanza.child("x", ns::DATA).is_some()
-        };
-        let is_counted = |from: &Jid| {
-            if self.is_own(from) {
-                is_full && from.is_bare() && is_form()
-            } else {
-                // Senders whom the user blocks, or whom a delivery rule separates from the user
-                // (`hides_presence`), must not use up the budget that they share with others.
-                !self.hides_presence(&from.to_bare(), step)
-            }
-        };
-        if (copies == 0 && !is_full && !stanza.is_request())
-            || !stanza.from.as_ref().is_some_and(is_counted)
-        {
-            return true;
-        }
-
-        let relation = self.relation(stanza.from.as_ref());
-        let now = Duration::from_millis(step.now.0);
+        relation: Relation,
+        copies: u64,
+        is_full: bool,
+        env: &Env<'_>,
+    ) -> Result<(), &'static str> {
+        let now = time(env);
+        let limits = &env.options.limits;
         let is_request = stanza.is_request() && relation != Relation::Contact;
-        let limits = &step.options.limits;
         let budget = self.budget_of(relation);
 
-        let limit = if is_full && relation == Relation::Stranger {
-            "resume_queue_max"
-        } else if is_request
+        if is_full && relation == Relation::Stranger {
+            return Err("resume_queue_max");
+        }
+        if is_request
             && !budget
                 .answers
                 .wait_time(1, &message_rate(limits), now)
                 .is_zero()
         {
-            "sent_bytes_per_minute_max"
-        } else if copies > 0 && !budget.copies.take(copies, &work_rate(limits), now) {
-            "work_per_minute_max"
-        } else {
-            budget.unanswered = budget.unanswered.saturating_add(is_request.into());
-            return true;
-        };
+            return Err("sent_bytes_per_minute_max");
+        }
+        if copies > 0 && !budget.copies.take(copies, &work_rate(limits), now) {
+            return Err("work_per_minute_max");
+        }
 
-        step.out.budget_excess = Some(self.transient.budget.excess(
-            self.address.clone(),
-            limit,
-            true,
-            step,
-        ));
-        false
+        budget.unanswered = budget.unanswered.saturating_add(is_request.into());
+        Ok(())
     }
 
     /// The time until a contact may get the last items of the account once more. Zero: it gets them
@@ -307,7 +222,7 @@ impl Session {
         bytes: usize,
         env: &Env<'_>,
     ) -> Duration {
-        let now = Duration::from_millis(env.now.0);
+        let now = time(env);
         let cost = LAST_ITEMS_RATE.tokens.min(bytes as u64);
         if bytes < ITEMS_FREE {
             return Duration::ZERO;
@@ -324,24 +239,9 @@ impl Session {
         }
     }
 
-    /// Reports that last items for a contact were delayed or refused.
-    pub(crate) fn report_items(
-        &mut self,
-        contact: BareJid,
-        is_refused: bool,
-        step: &mut Step<'_, Self>,
-    ) {
-        step.out.budget_excess = Some(self.transient.budget.excess(
-            contact,
-            "work_per_minute_max",
-            is_refused,
-            step,
-        ));
-    }
-
     /// The bucket of another user. `None`: too many users have used theirs lately.
     fn user_bucket(&mut self, user: &str, now: Duration) -> Option<&mut TokenBucket> {
-        let users = &mut self.transient.budget.extra.get_or_insert_default().users;
+        let users = &mut self.extra.get_or_insert_default().users;
         if users.len() >= USERS_MAX {
             users.retain(|_, bucket| !bucket.is_full(now));
         }
