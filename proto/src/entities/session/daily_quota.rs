@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Session;
 use crate::base::token_bucket::{Rate, TokenBucket};
-use crate::entities::hooks::{Cx, State};
+use crate::entities::hooks::{Cx, State, States};
 use crate::entities::machine::{ClusterTime, Env, SKEW_MAX, Step, Timestamp};
 use crate::model::options::Limits;
 
@@ -70,25 +70,25 @@ fn rate(limits: &Limits) -> Rate {
     }
 }
 
-impl Session {
-    /// The stored budget. A charge with a date in the future comes from a wrong clock,
-    /// and does not count.
-    ///
-    /// `SKEW_MAX` is the greatest difference between two correct clocks. The
-    /// default bucket is full.
-    fn daily_budget(&self, env: &Env<'_>) -> TokenBucket {
-        let sent = self.features.get::<DailyUsage>();
-        sent.filter(|it| it.charged_at <= env.date.after(SKEW_MAX))
-            .map(|it| it.budget)
-            .unwrap_or_default()
-    }
+/// The stored budget. A charge with a date in the future comes from a wrong clock,
+/// and does not count.
+///
+/// `SKEW_MAX` is the greatest difference between two correct clocks. The
+/// default bucket is full.
+fn daily_budget(states: &States, env: &Env<'_>) -> TokenBucket {
+    let sent = states.get::<DailyUsage>();
+    sent.filter(|it| it.charged_at <= env.date.after(SKEW_MAX))
+        .map(|it| it.budget)
+        .unwrap_or_default()
+}
 
+impl Session {
     /// Whether the account can send a message of this size today.
     /// This only checks, and charges nothing.
     pub(super) fn fits_daily_quota(&self, bytes: u64, env: &Env<'_>) -> bool {
         let now = Duration::from_millis(env.date.0);
         let rate = rate(&env.options.limits);
-        self.daily_budget(env)
+        daily_budget(&self.features, env)
             .wait_time(self.transient.unstored.bytes + bytes, &rate, now)
             .is_zero()
     }
@@ -104,7 +104,7 @@ impl Session {
 
         let UnstoredUsage { bytes, .. } = std::mem::take(&mut self.transient.unstored);
         let mut sent = DailyUsage {
-            budget: self.daily_budget(step),
+            budget: daily_budget(&self.features, step),
             charged_at: step.date,
         };
         sent.budget.charge(

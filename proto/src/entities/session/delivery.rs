@@ -7,6 +7,7 @@
 //! Such a stanza can be a [replay](crate::site::replay).
 
 use super::hidden_presence::is_hidden_from;
+use super::presence::is_stale_leave_confirmation;
 use super::withdrawal::left_room;
 use super::{Change, Resource, Session, repetitions};
 use crate::base::write_queue::{self, QueueState};
@@ -279,7 +280,7 @@ impl Session {
 
         // Presence of a room that is meant for an earlier session with the same address would
         // confuse the client. It is only recorded for the event receivers.
-        let is_stale = Self::is_stale_leave_confirmation(&stanza)
+        let is_stale = is_stale_leave_confirmation(&stanza)
             && !self.resources.is_for_occupant(&stanza, step)
             || self.resources.is_stale_room_presence(&stanza, step);
         // A stanza without both addresses is dropped in the same way.

@@ -403,7 +403,7 @@ impl Machine for Session {
             Input::Closed { socket, resumable } => self.closed(socket, resumable, step),
             // The owner asks once an hour for a check of the devices that stay in rooms
             // without a session.
-            Input::Stanza(stanza) if self.is_check_request(&stanza) => {
+            Input::Stanza(stanza) if sleeping::is_check_request(&stanza, &self.address) => {
                 self.check_sleeping_devices(step)
             }
             // A probe can wait here until this node knows a new shared group (`shared_groups.rs`).

@@ -22,20 +22,16 @@ use jid::{BareJid, Jid};
 use super::client::verb;
 use super::{Change, Resource, Resources, Session};
 use crate::entities::hooks::FeatureChange;
-use crate::entities::machine::{ClusterTime, Env, Machine, SessionId, Step, ToSocket};
+use crate::entities::machine::{Machine, SessionId, Step, ToSocket};
 use crate::ns;
 use crate::stanza::{Condition, Facts, IqType, Kind, PresenceType, Stanza};
 pub(super) use deferred::DeferredWork;
 use deferred::{DeferredChange, DeferredStanza, Precedes};
 pub use probes::ProbeScope;
 pub(super) use window::Windows;
-use window::{Expected, WINDOW};
 
 /// The id of a [`ToSocket::ReportWritten`] that concerns no stored message.
 pub const REPORT_ID: u64 = 0;
-/// A client without stream management must have received this number of bytes
-/// before it causes more.
-const UNREPORTED_BYTES_MAX: usize = 256 * 1024;
 /// A managed client causes no more stanzas while its unacknowledged bytes exceed their limit
 /// divided by this number.
 const UNACKED_DIVISOR: usize = 4;
@@ -133,7 +129,9 @@ impl Session {
             return None;
         }
 
-        self.expect_answer(sid, &stanza, step);
+        self.transient
+            .windows
+            .expect_answer(sid, &stanza, &self.address, step);
         Some(stanza)
     }
 
@@ -146,6 +144,11 @@ impl Session {
         is_in_debt: bool,
         step: &mut Step<'_, Self>,
     ) {
+        debug_assert!(
+            !matches!(stanza.kind, Kind::Message(_)) && !stanza.is_answer(),
+            "a message or an answer never waits"
+        );
+
         let all = self
             .resources
             .iter()
@@ -166,11 +169,10 @@ impl Session {
         }
 
         let count_max = step.options.limits.work_per_minute_max / POINTS_PER_DEFERRED;
-        let fits = count <= count_max
-            && bytes <= DEFERRED_BYTES_MAX
-            // The end of the sessions would execute all lasting stanzas at once. `may_owe` limits
-            // the debt that this would leave.
-            && (points == 0 || self.transient.budget.may_owe(all_points, step) || self.is_exempt(step));
+        // The end of the sessions would execute all lasting stanzas at once. `may_owe` limits
+        // the debt that this would leave.
+        let may_owe = || self.transient.budget.may_owe(all_points, step) || self.is_exempt(step);
+        let fits = count <= count_max && bytes <= DEFERRED_BYTES_MAX && (points == 0 || may_owe());
         // Keeping the stanza costs a little work, and can slow the client down. This fails only if
         // the stanza does not fit.
         if let Err(error) = self.charge_deferral(sid, stanza, fits, step) {
@@ -231,7 +233,9 @@ impl Session {
 
         self.change_deferred(sid, &DeferredChange::Remove(index), step);
         if let Some(stanza) = stanza {
-            self.expect_answer(sid, &stanza, step);
+            self.transient
+                .windows
+                .expect_answer(sid, &stanza, &self.address, step);
             self.handle_admitted(sid, stanza, step);
         }
     }
@@ -282,25 +286,6 @@ impl Session {
         }
         stanzas
     }
-
-    /// Occupies a part of the client's window until a join or a query is answered.
-    /// Other stanzas take no part of it.
-    fn expect_answer(&mut self, sid: SessionId, stanza: &Stanza, env: &Env<'_>) {
-        let expected = match &stanza.id {
-            _ if is_join(stanza) => Expected::JoinComplete,
-            Some(id) if is_archive_query(stanza) => Expected::Answer(id.clone()),
-            _ => return,
-        };
-
-        let from = stanza
-            .to
-            .as_ref()
-            .map_or_else(|| self.address.clone(), Jid::to_bare);
-        self.transient
-            .windows
-            .entry(sid)
-            .expect(from, expected, env);
-    }
 }
 
 /// The progress of all deferred work.
@@ -347,11 +332,9 @@ impl Session {
             .deferred(sid)
             .is_some_and(|deferred| !deferred.stanzas.is_empty())
         {
-            let not_before = self.transient.windows.entry(sid).not_before;
-            if not_before > step.now {
-                return self.transient.windows.entry(sid).wake_at(not_before);
-            }
-            if !self.has_window(sid, step) {
+            if self.transient.windows.entry(sid).waits_for_delay(step.now)
+                || !self.has_window(sid, step)
+            {
                 return;
             }
 
@@ -365,10 +348,7 @@ impl Session {
                 .map(|next| self.work_delay(sid, &next, step))
                 .filter(|delay| !delay.is_zero())
             {
-                Some(delay) => {
-                    let millis = u64::try_from(delay.as_millis()).unwrap_or_default() + 1;
-                    self.transient.windows.entry(sid).not_before = ClusterTime(step.now.0 + millis);
-                }
+                Some(delay) => self.transient.windows.entry(sid).delay(delay, step.now),
                 None => self.handle_deferred(sid, 0, step),
             }
         }
@@ -376,11 +356,7 @@ impl Session {
 
     /// Whether the client may begin another join or query.
     fn has_window(&mut self, sid: SessionId, step: &mut Step<'_, Self>) -> bool {
-        self.transient
-            .windows
-            .get(sid)
-            .is_none_or(|window| window.load() < WINDOW)
-            && self.has_read_enough(sid, step)
+        self.transient.windows.free(sid) > 0 && self.has_read_enough(sid, step)
     }
 
     /// Whether the client has read most of what it was sent. If not, its next acknowledgement
@@ -398,18 +374,12 @@ impl Session {
             return managed.bytes <= self.resources.unacked_bytes_max(step) / UNACKED_DIVISOR;
         }
 
-        let socket = *socket;
-        if self
-            .transient
-            .windows
-            .get(sid)
-            .is_none_or(|window| window.unreported < UNREPORTED_BYTES_MAX)
-        {
+        if self.transient.windows.has_few_unreported(sid) {
             return true;
         }
 
-        if !std::mem::replace(&mut self.transient.windows.entry(sid).awaits_report, true) {
-            step.socket(socket, ToSocket::ReportWritten(REPORT_ID));
+        if self.transient.windows.entry(sid).begin_report() {
+            step.socket(*socket, ToSocket::ReportWritten(REPORT_ID));
         }
         false
     }

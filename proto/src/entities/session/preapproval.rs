@@ -4,24 +4,24 @@ use jid::BareJid;
 
 use super::Session;
 use super::subscription::State;
-use crate::entities::machine::{Env, Step};
+use crate::entities::machine::Step;
 use crate::model::accounts::Operation;
 use crate::model::invitations::{INVITATIONS, Token};
 use crate::ns;
 use crate::stanza::{PresenceType, Stanza};
 
-impl Session {
-    /// The token in a subscription request, if it belongs to an invitation of this account.
-    pub(super) fn invitation_in(&self, stanza: &Stanza) -> Option<Token> {
-        if stanza.inner.is_empty() {
-            return None;
-        }
-
-        let preauth = stanza.child("preauth", ns::PARS)?;
-        let token = Token::parse(preauth.attr("token")?, self.address.domain().as_str())?;
-        (token.owner == self.address).then_some(token)
+/// The token in a subscription request, if it belongs to an invitation of this account.
+pub(super) fn invitation_in(stanza: &Stanza, account: &BareJid) -> Option<Token> {
+    if stanza.inner.is_empty() {
+        return None;
     }
 
+    let preauth = stanza.child("preauth", ns::PARS)?;
+    let token = Token::parse(preauth.attr("token")?, account.domain().as_str())?;
+    (token.owner == *account).then_some(token)
+}
+
+impl Session {
     /// A requester with a valid invitation becomes a contact. Otherwise the user is asked, as
     /// always (XEP-0379 §4.1).
     ///
@@ -51,7 +51,7 @@ impl Session {
                     // still open or was used by this same contact.
                     .filter(|invitation| invitation.admits(&contact, step.date))
                 {
-                    Some(invitation) if session.fits_roster(&contact, step) => {
+                    Some(invitation) if session.roster.has_room_for(&contact, step) => {
                         // This contact has used the invitation before. If the roster has an item
                         // for it, the request is an ordinary one. So a used invitation does not
                         // renew a subscription that either side has ended.
@@ -81,10 +81,6 @@ impl Session {
         );
     }
 
-    fn fits_roster(&self, contact: &BareJid, env: &Env<'_>) -> bool {
-        self.roster.personal(contact).is_some() || !self.is_roster_full(env)
-    }
-
     /// Grants a contact the subscription that it has asked for, and asks for one in return.
     fn subscribe_mutually(&mut self, contact: BareJid, step: &mut Step<'_, Self>) {
         let before = self.subscription_state(&contact);
@@ -95,7 +91,7 @@ impl Session {
             approved: false,
             ..before
         };
-        let item = self.item_for_state(&contact, after);
+        let item = self.roster.item_for_state(&contact, after);
 
         // `approve` only sends `subscribed`. `persist_contact` below changes and pushes the item,
         // and its `None` removes a waiting request of the contact.

@@ -22,6 +22,15 @@ pub fn gone_presence(client: FullJid) -> Stanza {
         .with_id(ENDED_SESSION_ID)
 }
 
+/// Whether a room confirms the leave of an ended session. A new session with the same address
+/// would take the confirmation as its own. Prosody repeats the id for the other occupants too,
+/// who need that presence.
+pub(super) fn is_stale_leave_confirmation(stanza: &Stanza) -> bool {
+    stanza.kind == Kind::Presence(PresenceType::Unavailable)
+        && stanza.id.as_deref() == Some(ENDED_SESSION_ID)
+        && classify(stanza).is_self_presence()
+}
+
 impl Session {
     /// One of the account's clients has sent presence.
     ///
@@ -208,15 +217,6 @@ impl Session {
         self.requeue_unconfirmed(step);
     }
 
-    /// Whether a room confirms the leave of an ended session. A new session with the same address
-    /// would take the confirmation as its own. Prosody repeats the id for the other occupants too,
-    /// who need that presence.
-    pub(super) fn is_stale_leave_confirmation(stanza: &Stanza) -> bool {
-        stanza.kind == Kind::Presence(PresenceType::Unavailable)
-            && stanza.id.as_deref() == Some(ENDED_SESSION_ID)
-            && classify(stanza).is_self_presence()
-    }
-
     /// Whether this address gets the broadcasts of the account.
     pub(super) fn receives_broadcasts(&self, jid: &Jid) -> bool {
         let bare = jid.to_bare();
@@ -288,7 +288,7 @@ impl Session {
     /// Nothing is sent if the user has blocked the contact, or if a rule of the server forbids
     /// presence between them (`hides_presence`). If the user has blocked only some resources of the
     /// contact, `route_presence` keeps those from seeing the user as available.
-    pub fn send_presence_to(&mut self, contact: &Jid, step: &mut Step<'_, Self>) {
+    pub fn send_presence_to(&self, contact: &Jid, step: &mut Step<'_, Self>) {
         if self.hides_presence(&contact.to_bare(), step) {
             return;
         }
@@ -304,7 +304,7 @@ impl Session {
 
     /// Sends a contact unavailable presence for all resources, after the end of a
     /// subscription (§3.2.2).
-    pub fn send_unavailable_to(&mut self, contact: &Jid, step: &mut Step<'_, Self>) {
+    pub fn send_unavailable_to(&self, contact: &Jid, step: &mut Step<'_, Self>) {
         for resource in self.resources.available() {
             let gone = Stanza::presence(PresenceType::Unavailable).with_from(resource.jid.clone());
             step.route(gone.with_to(contact.clone()));

@@ -50,7 +50,7 @@ impl Session {
             return;
         }
 
-        if self.roster.personal(account).is_none() && !self.is_roster_full(step) {
+        if self.roster.personal(account).is_none() && !self.roster.is_full(step) {
             // A waiting subscription request of the account stays, unless the item grants it.
             let request = self.requests.get(account).filter(|_| !item.from).cloned();
             self.persist_contact(account.clone(), Some(item.clone()), request, step);

@@ -167,7 +167,7 @@ impl Session {
 
     /// Sends unavailable presence after the end of a personal subscription, unless a group
     /// shares the contact.
-    pub(super) fn withdraw_presence(&mut self, contact: &BareJid, step: &mut Step<'_, Self>) {
+    pub(super) fn withdraw_presence(&self, contact: &BareJid, step: &mut Step<'_, Self>) {
         if !self.roster.is_shared(contact) {
             self.send_unavailable_to(contact, step);
         }

@@ -101,16 +101,17 @@ pub fn check_request(account: &BareJid) -> Stanza {
         .with_to(account.clone())
 }
 
-impl Session {
-    pub(super) fn is_check_request(&self, stanza: &Stanza) -> bool {
-        stanza.kind == Kind::Iq(IqType::Result)
-            && stanza.id.as_deref() == Some(CHECK_ID)
-            && stanza
-                .from
-                .as_ref()
-                .is_some_and(|from| from.as_str() == self.address.domain().as_str())
-    }
+/// Whether the stanza is a [`check_request`] for this account.
+pub(super) fn is_check_request(stanza: &Stanza, account: &BareJid) -> bool {
+    stanza.kind == Kind::Iq(IqType::Result)
+        && stanza.id.as_deref() == Some(CHECK_ID)
+        && stanza
+            .from
+            .as_ref()
+            .is_some_and(|from| from.as_str() == account.domain().as_str())
+}
 
+impl Session {
     /// Handles a `check_request`. If the domain is suspended or removed, all sessions end and the
     /// sleeping devices leave their rooms first.
     pub(super) fn check_sleeping_devices(&mut self, step: &mut Step<'_, Self>) {

@@ -14,6 +14,7 @@ use jid::BareJid;
 use serde::{Deserialize, Serialize};
 
 use super::bounces::without_content;
+use super::unacked::delayed_original;
 use super::{Change, Session};
 use crate::base::write_queue::QueueState;
 use crate::entities::hooks::{FEATURES, FeatureChange, State};
@@ -183,7 +184,7 @@ impl Session {
             .filter(|it| !self.anonymous && it.copy_group != 0)
             .filter(|it| it.is_undelivered() && !self.has_stored_copy(it))
             .filter_map(|it| {
-                let message = storable(self.delayed_original(it, step.clocks())?)?;
+                let message = storable(delayed_original(it, &self.address, step.clocks())?)?;
                 Some((it.copy_group, message))
             })
             .collect()

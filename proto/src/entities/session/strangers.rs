@@ -11,7 +11,7 @@ use jid::Jid;
 use serde::{Deserialize, Serialize};
 
 use super::{Change, Session};
-use crate::entities::hooks::{FeatureChange, State};
+use crate::entities::hooks::{FeatureChange, State, States};
 use crate::entities::machine::{Env, Machine, Step};
 use crate::stanza::Stanza;
 use crate::store::Write;
@@ -47,6 +47,23 @@ impl State for OfflineSenders {
             None => self.0.clear(),
         }
     }
+}
+
+/// The origin of a message, unless it has used up its share of the offline store.
+///
+/// The result is also `None` if `offline_messages_max` origins are counted already, which
+/// bounds the size of the counts.
+fn origin_with_share<'a>(states: &States, message: &'a Stanza, env: &Env<'_>) -> Option<&'a str> {
+    let origin = env.options.quota_key(message.from.as_ref()?);
+    let max = env.options.limits.offline_messages_max;
+    let senders = states.get::<OfflineSenders>();
+    let count = senders
+        .and_then(|senders| senders.0.get(origin))
+        .copied()
+        .unwrap_or_default();
+
+    (count < max as u64 / OFFLINE_DIVISOR && senders.is_none_or(|senders| senders.0.len() < max))
+        .then_some(origin)
 }
 
 impl Session {
@@ -89,7 +106,9 @@ impl Session {
             Some(excess) if self.relation(message.from.as_ref()) == Relation::Contact => {
                 excess < max
             }
-            Some(excess) => excess < max / 2 && self.origin_with_share(message, env).is_some(),
+            Some(excess) => {
+                excess < max / 2 && origin_with_share(&self.features, message, env).is_some()
+            }
         }
     }
 
@@ -108,7 +127,7 @@ impl Session {
         } else if self.relation(message.from.as_ref()) == Relation::Contact {
             return None;
         } else {
-            Some(self.origin_with_share(message, step)?.to_owned())
+            Some(origin_with_share(&self.features, message, step)?.to_owned())
         };
 
         self.commit(
@@ -116,23 +135,5 @@ impl Session {
             step,
         );
         Some(self.features.write(&self.address, OfflineSenders::NAME))
-    }
-
-    /// The origin of a message, unless it has used up its share of the offline store.
-    ///
-    /// The result is also `None` if `offline_messages_max` origins are counted already, which
-    /// bounds the size of the counts.
-    fn origin_with_share<'a>(&self, message: &'a Stanza, env: &Env<'_>) -> Option<&'a str> {
-        let origin = env.options.quota_key(message.from.as_ref()?);
-        let max = env.options.limits.offline_messages_max;
-        let senders = self.features.get::<OfflineSenders>();
-        let count = senders
-            .and_then(|senders| senders.0.get(origin))
-            .copied()
-            .unwrap_or_default();
-
-        (count < max as u64 / OFFLINE_DIVISOR
-            && senders.is_none_or(|senders| senders.0.len() < max))
-        .then_some(origin)
     }
 }

@@ -10,6 +10,7 @@
 
 use jid::BareJid;
 
+use super::preapproval::invitation_in;
 use super::subscription::{State, Verb};
 use super::{Item, Session};
 use crate::entities::hooks::Event;
@@ -69,8 +70,8 @@ impl Session {
         }
 
         let transition = before.sends(verb);
-        let item = self.item_for_state(&contact, transition.state);
-        if item.is_some() && self.roster.personal(&contact).is_none() && self.is_roster_full(step) {
+        let item = self.roster.item_for_state(&contact, transition.state);
+        if item.is_some() && !self.roster.has_room_for(&contact, step) {
             return self.bounce(sid, &stanza, roster_full(step), step);
         }
 
@@ -120,7 +121,7 @@ impl Session {
 
         // The roster has no trace of a request that was not delivered, unless the user named the
         // contact or put it into a group.
-        let item = self.item_for_state(
+        let item = self.roster.item_for_state(
             &contact,
             State {
                 ask: false,
@@ -152,7 +153,7 @@ impl Session {
         // A request with the token of an invitation (XEP-0379) can be approved without asking the
         // user. If it is not, it returns here without the token.
         if verb == Verb::Subscribe
-            && let Some(token) = self.invitation_in(&stanza)
+            && let Some(token) = invitation_in(&stanza, &self.address)
         {
             return self.redeem(token, stanza, contact, step);
         }
@@ -189,7 +190,7 @@ impl Session {
             }
         }
 
-        let item = self.item_for_state(&contact, transition.state);
+        let item = self.roster.item_for_state(&contact, transition.state);
         let request = transition.state.pending_in.then(|| {
             self.requests
                 .get(&contact)
@@ -228,7 +229,7 @@ impl Session {
             return;
         }
 
-        let item = self.item_for_state(&contact, state);
+        let item = self.roster.item_for_state(&contact, state);
         let request = self.requests.get(&contact).filter(|_| state.pending_in);
         self.persist_contact(contact, item, request.cloned(), step);
     }
@@ -259,7 +260,7 @@ impl Session {
     }
 
     /// Sends `subscribed` on behalf of the user.
-    pub(super) fn approve(&mut self, contact: &BareJid, step: &mut Step<'_, Self>) {
+    pub(super) fn approve(&self, contact: &BareJid, step: &mut Step<'_, Self>) {
         let yes = Stanza::presence(PresenceType::Subscribed).with_from(self.address.clone());
         step.route(yes.with_to(contact.clone()));
     }
@@ -275,29 +276,6 @@ impl Session {
         for sid in receivers {
             self.deliver(sid, stanza.clone(), step);
         }
-    }
-
-    /// The roster item that goes with a state; `None` if no item exists and the state needs none.
-    pub(super) fn item_for_state(&self, contact: &BareJid, state: State) -> Option<Item> {
-        let known = self.roster.personal(contact);
-        if known.is_none() && !(state.to || state.from || state.ask || state.approved) {
-            return None;
-        }
-
-        let State {
-            to,
-            from,
-            ask,
-            approved,
-            pending_in: _,
-        } = state;
-        Some(Item {
-            to,
-            from,
-            ask,
-            approved,
-            ..known.cloned().unwrap_or_default()
-        })
     }
 }
 

@@ -173,8 +173,7 @@ impl Session {
                 .with_to(contact.clone())
         };
 
-        let may_add =
-            is_trusted && (self.roster.personal(contact).is_some() || !self.is_roster_full(step));
+        let may_add = is_trusted && self.roster.has_room_for(contact, step);
         let mut new = State {
             approved: old.approved && !wanted.from,
             ..wanted
@@ -197,7 +196,7 @@ impl Session {
             .cloned();
         self.persist_contact(
             contact.clone(),
-            self.item_for_state(contact, new),
+            self.roster.item_for_state(contact, new),
             request,
             step,
         );

@@ -7,6 +7,8 @@
 
 use std::collections::BTreeSet;
 
+use jid::BareJid;
+
 use super::delivery::carbon_original;
 use super::waiting::is_placeholder;
 use super::{Change, Resources, Session};
@@ -67,6 +69,23 @@ impl Resources {
             })
         })
     }
+}
+
+/// A queued message with its date, or the message inside a carbon copy. `None`: the account has
+/// sent that message.
+pub(super) fn delayed_original(
+    queued: &UnackedStanza,
+    account: &BareJid,
+    clocks: Clocks,
+) -> Option<Stanza> {
+    let stanza = if queued.stanza.facts.contains(Facts::CARBON) {
+        carbon_original(&queued.stanza, account)?
+    } else {
+        queued.stanza.clone()
+    };
+
+    let domain = account.domain().as_str();
+    Some(with_delay(stanza, domain, clocks.date_of(queued.at)))
 }
 
 impl Session {
@@ -330,7 +349,7 @@ impl Session {
     pub fn undelivered(&self, clocks: Clocks) -> Vec<Stanza> {
         let mut copy_groups = BTreeSet::new();
         let message = |queued: &UnackedStanza| {
-            let stanza = self.delayed_original(queued, clocks)?;
+            let stanza = delayed_original(queued, &self.address, clocks)?;
             (queued.copy_group == 0 || copy_groups.insert(queued.copy_group)).then_some(stanza)
         };
 
@@ -340,23 +359,6 @@ impl Session {
             .filter(|it| it.is_undelivered())
             .filter_map(message)
             .collect()
-    }
-
-    /// A queued message with its date, or the message inside a carbon copy. `None`: the account has
-    /// sent that message.
-    pub(super) fn delayed_original(
-        &self,
-        queued: &UnackedStanza,
-        clocks: Clocks,
-    ) -> Option<Stanza> {
-        let stanza = if queued.stanza.facts.contains(Facts::CARBON) {
-            carbon_original(&queued.stanza, &self.address)?
-        } else {
-            queued.stanza.clone()
-        };
-
-        let domain = self.address.domain().as_str();
-        Some(with_delay(stanza, domain, clocks.date_of(queued.at)))
     }
 
     /// Delivers the message as if it had just arrived for the account.

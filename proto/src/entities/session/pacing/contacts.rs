@@ -8,8 +8,9 @@
 use jid::BareJid;
 
 use super::deferred::DeferredChange;
-use super::window::{Expected, WINDOW, Window};
-use super::{Resources, Session};
+use super::probes::marked;
+use super::window::{Expected, WINDOW};
+use super::{Resource, Resources, Session};
 use crate::entities::machine::{SessionId, Step};
 
 impl Resources {
@@ -49,11 +50,8 @@ impl Session {
     /// after its resumption.
     pub(super) fn release_contacts(&mut self, sid: SessionId, step: &mut Step<'_, Self>) {
         while let len @ 1.. = self.resources.unannounced_len(sid)
-            && self
-                .resources.get(sid)
-                .is_some_and(|client| client.is_attached())
-            && let free =
-                WINDOW.saturating_sub(self.transient.windows.get(sid).map_or(0, Window::load))
+            && self.resources.get(sid).is_some_and(Resource::is_attached)
+            && let free = self.transient.windows.free(sid)
             && free >= WINDOW / 2
             // The client must have read most of its stanzas. Otherwise its next acknowledgement, or
             // the report of its connection, continues the work.
@@ -113,6 +111,6 @@ impl Session {
         }
 
         // `marked` lets the probe wait at a contact whose node does not know the new group yet.
-        self.send_probe(sid, self.marked(probe), contacts, step);
+        self.send_probe(sid, marked(probe, &self.roster), contacts, step);
     }
 }

@@ -12,8 +12,9 @@ use serde::{Deserialize, Serialize};
 
 use super::Session;
 use super::deferred::{DeferredChange, DeferredProbe};
-use super::window::{Expected, WINDOW, Window};
+use super::window::{Expected, WINDOW};
 use crate::entities::machine::{Effect, Env, SessionId, Step};
+use crate::entities::session::Roster;
 use crate::entities::session::shared_groups::PROBE_ID;
 use crate::model::site::SiteId;
 use crate::stanza::{PresenceType, Stanza};
@@ -32,6 +33,16 @@ pub enum ProbeScope {
 
 fn is_hosted(contact: &BareJid, env: &Env<'_>) -> bool {
     env.options.host(contact.domain().as_str()).is_some()
+}
+
+/// Marks the probe of an account with shared contacts, so that it can wait at a contact who
+/// does not know the group yet.
+pub(super) fn marked(probe: Stanza, roster: &Roster) -> Stanza {
+    if roster.has_shared() {
+        probe.with_id(PROBE_ID)
+    } else {
+        probe
+    }
 }
 
 impl Session {
@@ -74,7 +85,7 @@ impl Session {
         scope: ProbeScope,
         step: &mut Step<'_, Self>,
     ) {
-        let probe = self.marked(probe);
+        let probe = marked(probe, &self.roster);
         // `len_max` is an upper bound of the roster's size. A small roster is probed at once, and
         // takes no part of the window.
         if self.roster.len_max() <= WINDOW {
@@ -95,16 +106,6 @@ impl Session {
 
         self.transient.windows.entry(sid).wake_at(step.now);
         self.release_probes(sid, step);
-    }
-
-    /// Marks the probe of an account with shared contacts, so that it can wait at a contact who
-    /// does not know the group yet.
-    pub(super) fn marked(&self, probe: Stanza) -> Stanza {
-        if self.roster.has_shared() {
-            probe.with_id(PROBE_ID)
-        } else {
-            probe
-        }
     }
 
     /// Up to `count` receivers of a probe that follow this contact.
@@ -143,8 +144,7 @@ impl Session {
                 .resources
                 .deferred(sid)
                 .and_then(|deferred| deferred.probes.first())
-            && let free =
-                WINDOW.saturating_sub(self.transient.windows.get(sid).map_or(0, Window::load))
+            && let free = self.transient.windows.free(sid)
             && free >= WINDOW / 2
         {
             let next = next.clone();

@@ -7,9 +7,9 @@
 
 use std::time::Duration;
 
-use jid::BareJid;
+use jid::{BareJid, Jid};
 
-use super::belongs_to;
+use super::{belongs_to, is_archive_query, is_join};
 use crate::entities::machine::{ClusterTime, Env, SessionId};
 use crate::model::site::Location;
 use crate::stanza::{Kind, PresenceType, Stanza};
@@ -26,6 +26,9 @@ const JOIN_LOAD: usize = WINDOW / 3;
 const CERTAIN_ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 /// The timeout for requests that often get no answer.
 const UNCERTAIN_ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+/// A client without stream management must have received this number of bytes
+/// before it causes more.
+const UNREPORTED_BYTES_MAX: usize = 256 * 1024;
 
 /// The stanza that completes a request.
 #[derive(Clone, Debug)]
@@ -54,18 +57,18 @@ pub(super) struct Window {
     sid: SessionId,
     open: Vec<OpenRequest>,
     /// The bytes for the client since its connection last reported that all was written.
-    pub(super) unreported: usize,
+    unreported: usize,
     /// The connection was asked for such a report.
-    pub(super) awaits_report: bool,
+    awaits_report: bool,
     /// The rate limit allows the next deferred stanza at this time.
-    pub(super) not_before: ClusterTime,
+    not_before: ClusterTime,
     /// The time of the next attempt to continue.
     timer: Option<ClusterTime>,
 }
 
 impl Window {
     /// The part of the window that is in use.
-    pub(super) fn load(&self) -> usize {
+    fn load(&self) -> usize {
         self.open.iter().map(|request| request.load).sum()
     }
 
@@ -110,6 +113,26 @@ impl Window {
         self.timer = Some(self.timer.map_or(time, |timer| timer.min(time)));
     }
 
+    /// The rate limit allows the next deferred stanza only after this delay.
+    pub(super) fn delay(&mut self, delay: Duration, now: ClusterTime) {
+        let millis = u64::try_from(delay.as_millis()).unwrap_or_default() + 1;
+        self.not_before = ClusterTime(now.0 + millis);
+    }
+
+    /// Whether the [delay](Self::delay) still runs. If so, this sets the timer for its end.
+    pub(super) fn waits_for_delay(&mut self, now: ClusterTime) -> bool {
+        let waits = self.not_before > now;
+        if waits {
+            self.wake_at(self.not_before);
+        }
+        waits
+    }
+
+    /// Notes a request for a report of the connection. `false`: the connection was asked already.
+    pub(super) fn begin_report(&mut self) -> bool {
+        !std::mem::replace(&mut self.awaits_report, true)
+    }
+
     /// Removes the requests that have timed out, and sets the timer for the others.
     pub(super) fn begin_release(&mut self, now: ClusterTime) {
         self.open.retain(|request| request.until > now);
@@ -130,8 +153,42 @@ impl Windows {
         self.0.iter().map(|window| window.sid).collect()
     }
 
-    pub(super) fn get(&self, sid: SessionId) -> Option<&Window> {
+    fn get(&self, sid: SessionId) -> Option<&Window> {
         self.0.iter().find(|window| window.sid == sid)
+    }
+
+    /// The unused part of a client's window.
+    pub(super) fn free(&self, sid: SessionId) -> usize {
+        WINDOW.saturating_sub(self.get(sid).map_or(0, Window::load))
+    }
+
+    /// Whether a client without stream management may cause more stanzas before its connection
+    /// reports that it has written the earlier ones.
+    pub(super) fn has_few_unreported(&self, sid: SessionId) -> bool {
+        self.get(sid)
+            .is_none_or(|window| window.unreported < UNREPORTED_BYTES_MAX)
+    }
+
+    /// Occupies a part of the client's window until a join or a query is answered.
+    /// Other stanzas take no part of it.
+    pub(super) fn expect_answer(
+        &mut self,
+        sid: SessionId,
+        stanza: &Stanza,
+        account: &BareJid,
+        env: &Env<'_>,
+    ) {
+        let expected = match &stanza.id {
+            _ if is_join(stanza) => Expected::JoinComplete,
+            Some(id) if is_archive_query(stanza) => Expected::Answer(id.clone()),
+            _ => return,
+        };
+
+        let from = stanza
+            .to
+            .as_ref()
+            .map_or_else(|| account.clone(), Jid::to_bare);
+        self.entry(sid).expect(from, expected, env);
     }
 
     /// The window of a client. It is created if needed.

@@ -18,6 +18,7 @@ pub(crate) use query::element;
 pub use shared::{ListUpdate, with_shared_contacts};
 use shared::{SharedContacts, Unreplicated, merge};
 
+use super::subscription::State;
 use crate::base::sorted_map::SortedMap;
 use crate::model::groups::MemberList;
 
@@ -138,6 +139,29 @@ impl Roster {
     /// Whether the contact gets the account's presence.
     pub fn is_from(&self, contact: &BareJid) -> bool {
         self.personal(contact).is_some_and(|item| item.from) || self.is_shared(contact)
+    }
+
+    /// The roster item that goes with a state; `None` if no item exists and the state needs none.
+    pub(super) fn item_for_state(&self, contact: &BareJid, state: State) -> Option<Item> {
+        let known = self.personal(contact);
+        if known.is_none() && !(state.to || state.from || state.ask || state.approved) {
+            return None;
+        }
+
+        let State {
+            to,
+            from,
+            ask,
+            approved,
+            pending_in: _,
+        } = state;
+        Some(Item {
+            to,
+            from,
+            ask,
+            approved,
+            ..known.cloned().unwrap_or_default()
+        })
     }
 
     /// Sets or removes a personal item.

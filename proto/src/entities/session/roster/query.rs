@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use jid::{BareJid, Jid};
 use minidom::Element;
 
-use super::Item;
+use super::{Item, Roster};
 use crate::entities::machine::{Env, Machine, SessionId, Step};
 use crate::entities::session::subscribing::roster_full;
 use crate::entities::session::{Change, Session};
@@ -27,6 +27,27 @@ struct RosterUpdate {
     contact: BareJid,
     /// The name and the groups. `None` removes the item.
     content: Option<(Option<String>, BTreeSet<String>)>,
+}
+
+impl Roster {
+    /// Whether there is no room for another personal contact. Shared contacts do not count.
+    pub(in crate::entities::session) fn is_full(&self, env: &Env<'_>) -> bool {
+        self.personal_items().len() >= env.options.limits.roster_items_max || self.is_too_large(env)
+    }
+
+    /// Whether the contact has a personal item, or can get one.
+    pub(in crate::entities::session) fn has_room_for(
+        &self,
+        contact: &BareJid,
+        env: &Env<'_>,
+    ) -> bool {
+        self.personal(contact).is_some() || !self.is_full(env)
+    }
+
+    /// Whether names and groups may not grow any more.
+    fn is_too_large(&self, env: &Env<'_>) -> bool {
+        self.bytes() >= env.options.limits.roster_bytes_max
+    }
 }
 
 impl Session {
@@ -86,8 +107,8 @@ impl Session {
                 // The name and the groups that come from a shared group are not stored.
                 let mut item = self.roster.personal_part(&contact, name, groups);
                 let is_full = match bytes_before {
-                    None => self.is_roster_full(step),
-                    Some(bytes) => item.bytes() > bytes && self.is_roster_too_large(step),
+                    None => self.roster.is_full(step),
+                    Some(bytes) => item.bytes() > bytes && self.roster.is_too_large(step),
                 };
                 if is_full {
                     return step.refuse(iq, roster_full(step));
@@ -113,17 +134,6 @@ impl Session {
                 }
             }
         }
-    }
-
-    /// Whether there is no room for another personal contact. Shared contacts do not count.
-    pub(in crate::entities::session) fn is_roster_full(&self, env: &Env<'_>) -> bool {
-        self.roster.personal_items().len() >= env.options.limits.roster_items_max
-            || self.is_roster_too_large(env)
-    }
-
-    /// Whether names and groups may not grow any more.
-    fn is_roster_too_large(&self, env: &Env<'_>) -> bool {
-        self.roster.bytes() >= env.options.limits.roster_bytes_max
     }
 
     /// Answers a roster get. The client gets roster pushes from now on (§2.1.6).
