@@ -136,6 +136,9 @@ impl UnackedStanza {
 }
 
 /// Whether no other client needs a stanza that its receiver never acknowledges.
+///
+/// This decides what may be lost. The socket's `is_transient` decides which acknowledgements are
+/// not urgent. So it excludes room messages, headlines with a body, and results.
 pub(crate) fn ends_with_session(stanza: &Stanza) -> bool {
     let is_dropped = match stanza.kind {
         Kind::Presence(_) | Kind::Message(MessageType::Groupchat | MessageType::Headline) => true,

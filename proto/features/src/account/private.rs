@@ -1,6 +1,7 @@
 //! Private XML Storage (XEP-0049): a map of an account, one field for each kind of element,
 //! for its owner only.
 
+use jid::BareJid;
 use minidom::Element;
 use muster_proto::hooks::{AddressKind, Cx, Feature, Hooks, IqAnswer, Spec};
 use muster_proto::machine::{Step, store_error};
@@ -80,27 +81,28 @@ fn read(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
     let query = PRIVATE.raw().get(&cx.session.address, &name);
     cx.step
         .query(query, move |session, reply, step| match reply {
-            Ok(stored) => {
-                let content = |inherited: &str, out: &mut Vec<u8>| {
-                    let written = stored.and_then(|xml| {
-                        codecs::write_element(
-                            &PRIVATE,
-                            &session.address,
-                            name,
-                            &xml,
-                            inherited,
-                            out,
-                        )
-                    });
-                    if written.is_none() {
-                        writer::element(&empty, inherited, out);
-                    }
-                };
-                step.route(iq.result_enclosing(&el("query", ns::PRIVATE), content));
-            }
+            Ok(stored) => step.route(result(&iq, &session.address, &name, stored, &empty)),
             Err(error) => step.refuse(&iq, store_error(&error)),
         });
     Ok(IqAnswer::Deferred)
+}
+
+/// The answer to a read of the field `name`. It has `empty` if the element is missing or damaged.
+fn result(
+    iq: &Stanza,
+    account: &BareJid,
+    name: &str,
+    stored: Option<Vec<u8>>,
+    empty: &Element,
+) -> Stanza {
+    iq.result_enclosing(&el("query", ns::PRIVATE), |inherited, out| {
+        let Some(xml) = stored else {
+            return writer::element(empty, inherited, out);
+        };
+        if codecs::write_element(&PRIVATE, account, name, &xml, inherited, out).is_none() {
+            writer::element(empty, inherited, out);
+        }
+    })
 }
 
 fn write(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {

@@ -84,16 +84,17 @@ fn node_of(query: Option<&Element>) -> Option<&str> {
     query?.attr("node").filter(|node| !node.is_empty())
 }
 
+/// The domain to which a request is addressed.
+fn host_of(iq: &Stanza) -> &str {
+    iq.to.as_ref().map_or("", |to| to.domain().as_str())
+}
+
 fn host_info(
     cx: &Cx<'_, '_, impl Responder>,
     iq: &Stanza,
     node: Option<&str>,
 ) -> Result<Element, StanzaError> {
-    let name = iq
-        .to
-        .as_ref()
-        .map(|to| to.domain().as_str())
-        .unwrap_or_default();
+    let name = host_of(iq);
     let domain = &*cx
         .step
         .options
@@ -124,11 +125,7 @@ fn host_items(
     iq: &Stanza,
     node: Option<&str>,
 ) -> Result<Element, StanzaError> {
-    let name = iq
-        .to
-        .as_ref()
-        .map(|to| to.domain().as_str())
-        .unwrap_or_default();
+    let name = host_of(iq);
     match node {
         None => {
             let options = cx.step.options;
