@@ -91,6 +91,7 @@ pub mod names {
 /// Delivery rules.
 pub mod rules {
     pub use crate::entities::rules::*;
+    pub use crate::model::rule_evaluation::*;
     pub use crate::model::rules::*;
     pub use crate::operations::rules::*;
 }

@@ -22,7 +22,7 @@ const REPLY_PRODUCERS: &[&str] = &[
 const SINGLE_SWAPS: &[&str] = &[
     "proto/store/",
     "proto/src/model/accounts/stored.rs",
-    "proto/src/model/site/homes/stored.rs",
+    "proto/src/model/topology/homes/stored.rs",
     "node/accounts/src/totp.rs",
 ];
 

@@ -413,7 +413,7 @@ fn only_the_provider_reads_and_writes_stored_accounts() {
         "node/cli/src/backup.rs",
         "node/tenants/state/src/choices.rs",
         "node/files/src/mark.rs",
-        "proto/src/model/archive/clock.rs",
+        "proto/src/model/archive/first_date.rs",
         // These maintain the store's copy of the accounts of another system.
         "accounts/mirror.rs",
         "node/directory/sync/",

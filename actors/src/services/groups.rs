@@ -92,7 +92,7 @@ impl NodeContext {
             None => {
                 let read = groups::reload_all(&host, &mut affected).await;
                 self.group_reloads
-                    .set_oversized(self.options.groups.count_oversized(&self.options.load()));
+                    .set_oversized(self.options.load().count_oversized_groups());
                 read
             }
         };

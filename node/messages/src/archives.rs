@@ -447,7 +447,7 @@ impl Archives {
             return Ok(roster::with_shared_contacts(
                 personal,
                 account,
-                options.groups.visible(account, options),
+                options.visible_groups(account),
             ));
         }
         let host = AccountService::of_store(self.storage.clone(), Options::default(), None);
@@ -455,7 +455,7 @@ impl Archives {
         Ok(roster::with_shared_contacts(
             personal,
             account,
-            host.options().groups.visible(account, host.options()),
+            host.options().visible_groups(account),
         ))
     }
 

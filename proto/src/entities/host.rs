@@ -59,7 +59,7 @@ impl Machine for Host {
         else {
             return step.refuse(&stanza, step.options.refusal(self.address.as_str()));
         };
-        if let Some(event) = ListEvent::of(&stanza, step.options) {
+        if let Some(event) = ListEvent::of(&stanza, &step.options.block_lists) {
             return step.ask(|to| Ask::ChangeList(event, to), |_, (), _| {});
         }
         let mut cx = Cx::new(address_kind, self, None, step);

@@ -12,13 +12,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::secret::LiveSecret;
 use crate::base::time::Timestamp;
-use crate::model::archive::Preference;
+use crate::model::archive_preference::Preference;
 pub use crate::model::domains::{Domain, HostKind, Inviters, RoomCreators};
 use crate::model::federation::{Federation, IpNet, parent_domain};
 use crate::model::registries::Registries;
 use crate::model::room_defaults::Defaults;
-use crate::model::site::LinkLimits;
 use crate::model::stun_turn::CallServers;
+use crate::model::topology::LinkLimits;
 use crate::model::upload::Upload;
 use crate::stanza::{Condition, StanzaError};
 

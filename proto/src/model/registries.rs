@@ -2,14 +2,13 @@
 
 use jid::{BareJid, Jid};
 
-use crate::model::archive::RetentionClock;
-use crate::model::domains::{DomainRef, DomainState, Domains};
+use crate::model::domains::{DomainRef, DomainState, Domains, HostKind};
 use crate::model::groups::LiveGroups;
-use crate::model::options::HostKind;
+use crate::model::retention_clock::RetentionClock;
 use crate::model::rules::LiveRules;
 use crate::model::runtime_settings::LiveSettings;
-use crate::model::site::Sites;
 use crate::model::suspension::SuspensionReason;
+use crate::model::topology::Sites;
 use crate::stanza::{Condition, Kind, PresenceType, Stanza, StanzaError};
 
 /// This node's copies of stored data. Clones share them.

@@ -13,13 +13,8 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use super::last_sweep::{self, STEP};
-use super::{ARCHIVE, HISTORY, is_possible_id, next_id, time_of};
 use crate::base::time::{Clocks, ClusterTime, Timestamp};
-use crate::model::lists::{ACCOUNTS, ROOMS};
-use crate::model::options::Options;
-use crate::model::upload::UPLOADS;
-use crate::store::{CLUSTER, FieldRange, Page, Store, StoreError, table};
+use crate::store::{CLUSTER, Store, StoreError, table};
 
 table! {
     /// The date on which the cluster relies.
@@ -28,15 +23,13 @@ table! {
 }
 
 /// A clock that differs by less agrees with the accepted date.
-const TOLERANCE: Duration = Duration::from_hours(1);
+pub(super) const TOLERANCE: Duration = Duration::from_hours(1);
 /// A later date is accepted after this time at most.
 const AHEAD_DOUBT_MAX: Duration = Duration::from_hours(30 * 24);
 /// An earlier date deletes nothing, so it is accepted sooner.
 const BEHIND_DOUBT_MAX: Duration = Duration::from_hours(24);
 /// The stored date is rewritten when it is wrong by this time.
 const PRECISION: Duration = Duration::from_mins(1);
-/// The search for the newest data ends after this number of addresses.
-const SAMPLE_MAX: usize = 1_024;
 
 /// The accepted date, as the store keeps it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -52,35 +45,9 @@ impl AcceptedDate {
         Self { date, agreed: date }
     }
 
-    /// The date for a deletion by a command. Unlike a node, a command does not advance the date.
-    ///
-    /// # Errors
-    /// The store has failed.
-    pub async fn for_command(
-        store: &(impl Store + ?Sized),
-        options: &Options,
-        now: Timestamp,
-    ) -> Result<Timestamp, StoreError> {
-        let accepted = Self::read(store, options, now).await?;
-        Ok(now.min(accepted.date.after(TOLERANCE)))
-    }
-
-    /// An upgraded or restored store has no accepted date, but shows when it was last used. Only a
-    /// store that shows nothing trusts `now`.
-    async fn read(
-        store: &(impl Store + ?Sized),
-        options: &Options,
-        now: Timestamp,
-    ) -> Result<Self, StoreError> {
-        if let Some(stored) = ACCEPTED_DATE.get(CLUSTER).read(store).await? {
-            return Ok(stored);
-        }
-
-        let used = match last_sweep::last_start(store, options).await? {
-            None => newest_data(store, options, now).await?,
-            start => start,
-        };
-        Ok(Self::agreed(used.unwrap_or(now)))
+    /// The latest date that agrees with this one.
+    pub(super) fn latest(self) -> Timestamp {
+        self.date.after(TOLERANCE)
     }
 
     /// The value after a node has read its clocks. `last` is that node's previous result.
@@ -105,54 +72,7 @@ impl AcceptedDate {
     }
 }
 
-/// The date of the newest message or upload before `now`, among the first accounts and rooms of
-/// each domain.
-async fn newest_data(
-    store: &(impl Store + ?Sized),
-    options: &Options,
-    now: Timestamp,
-) -> Result<Option<Timestamp>, StoreError> {
-    let first = || FieldRange {
-        limit: STEP,
-        ..FieldRange::default()
-    };
-    let last = || Page {
-        before: Some(next_id(0, now)),
-        limit: 1,
-        newest: true,
-        ..Page::default()
-    };
-    let mut newest = None;
-    let mut sampled = 0;
-
-    for domain in options.domains.iter() {
-        let accounts = ACCOUNTS.names(&domain.name, first()).read(store).await?;
-        let rooms = ROOMS.name_set().names(&domain.conference, first());
-        let rooms = rooms.read(store).await?;
-
-        let users = accounts.iter().chain([&domain.name]);
-        let uploads = users.map(|it| UPLOADS.size(it, last()));
-        let archives = accounts.iter().map(|it| ARCHIVE.size(it, last()));
-        let histories = rooms.iter().map(|it| HISTORY.size(it, last()));
-        for select in Vec::from_iter(uploads.chain(archives).chain(histories)) {
-            let size = select.read(store).await?;
-            if size.entries > 0 && is_possible_id(size.first, now) {
-                newest = newest.max(Some(time_of(size.first)));
-            }
-            if newest.is_some_and(|it| distance(it, now) <= TOLERANCE) {
-                return Ok(newest);
-            }
-        }
-
-        sampled += 1 + accounts.len() + rooms.len();
-        if sampled >= SAMPLE_MAX {
-            break;
-        }
-    }
-    Ok(newest)
-}
-
-fn distance(one: Timestamp, other: Timestamp) -> Duration {
+pub(super) fn distance(one: Timestamp, other: Timestamp) -> Duration {
     Duration::from_millis(one.0.abs_diff(other.0))
 }
 
@@ -197,21 +117,17 @@ impl RetentionClock {
         self.0.latest.store(0, Ordering::Relaxed);
     }
 
-    /// Advances the accepted date in the store, and copies it. Returns the difference between that
-    /// date and the wall clock.
-    ///
-    /// # Errors
-    /// The store has failed. Without further calls, the date for deletions stops within an hour.
-    pub async fn synchronize(
+    /// The work of [`Self::synchronize`]. Only the first call awaits `read_first`.
+    pub(super) async fn advance(
         &self,
         store: &(impl Store + ?Sized),
-        options: &Options,
+        read_first: impl Future<Output = Result<AcceptedDate, StoreError>>,
         clocks: Clocks,
     ) -> Result<Duration, StoreError> {
         let last = *self.0.last.lock();
         let first = match last {
             Some((last, _)) => last,
-            None => AcceptedDate::read(store, options, clocks.date).await?,
+            None => read_first.await?,
         };
 
         let mut accepted = first;
@@ -234,7 +150,7 @@ impl RetentionClock {
             earliest, latest, ..
         } = &*self.0;
         earliest.store(date.before(TOLERANCE).0, Ordering::Relaxed);
-        latest.store(date.after(TOLERANCE).0, Ordering::Relaxed);
+        latest.store(accepted.latest().0, Ordering::Relaxed);
         Ok(distance(date, clocks.date))
     }
 }

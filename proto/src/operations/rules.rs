@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::model::accounts::{AccountEnvironment, AccountError, Outcome};
 use crate::model::names::Name;
 use crate::model::revisions::{Revision, Snapshot, Stored, Subject};
+use crate::model::rule_evaluation::{owners_exempting, without_exemption};
 use crate::model::rules::{Rule, RuleList};
 use crate::operations::lock::with_lock;
 use crate::store::{CLUSTER, StoreError, Write, table};
@@ -53,11 +54,11 @@ pub(crate) async fn revoke(
         reload(host).await?;
     }
 
-    let owners = host.options().rules.owners_exempting(name);
+    let owners = owners_exempting(name, &host.options().rules);
     for owner in &owners {
         let rest = |old: &[Rule]| {
             let rules = old.iter().cloned();
-            rules.filter_map(|it| it.without_exemption(name)).collect()
+            rules.filter_map(|it| without_exemption(it, name)).collect()
         };
         edit(host, owner, &mut Revision::by(Revision::REMOVAL), rest).await?;
     }

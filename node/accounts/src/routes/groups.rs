@@ -275,7 +275,7 @@ async fn save(
     let is_hosted = |room: &BareJid| is_hosted_room(&system.options(), room);
     new.rooms
         .retain(|room| is_hosted(room) || !old.rooms.contains(room));
-    new.check(&id, &system.options())?;
+    system.options().check_group(&id, &new)?;
     if let Some(room) = new.rooms.iter().find(|room| !is_hosted(room)) {
         return Err(ApiError::bad_request(format!(
             "the domain of {room} is being removed"
@@ -369,7 +369,7 @@ pub(super) async fn create(
         id.ok_or_else(|| ApiError::bad_request("a new group needs an id, such as \"sales\""))?;
     let group = Group::named(&id);
     let id = GroupId::new(domain, id);
-    group.check(&id, &system.options())?;
+    system.options().check_group(&id, &group)?;
     if groups::get(&system.accounts(), &id).await?.is_some() {
         return Err(ApiError::new(
             StatusCode::CONFLICT,

@@ -101,7 +101,7 @@ impl Import<'_> {
         let host = &self.target.host;
         self.groups.borrow_mut().insert(id.clone());
         let settings = self.group_settings(&id, source).await?;
-        if let Err(error) = settings.check(&id, self.options()) {
+        if let Err(error) = self.options().check_group(&id, &settings) {
             return leave_out(&error.to_string());
         }
         let field = format!("{PREFIX}{}", id.id);

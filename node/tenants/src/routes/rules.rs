@@ -486,8 +486,7 @@ async fn are_contacts(system: &System, from: &BareJid, to: &BareJid) -> Result<b
     }
     Ok(system
         .options()
-        .groups
-        .visible(to, &system.options())
+        .visible_groups(to)
         .iter()
         .any(|list| list.member(from).is_some()))
 }

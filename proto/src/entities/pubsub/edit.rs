@@ -14,7 +14,7 @@ use super::{PUBSUB, content_field, last, managed, removal, watch};
 use crate::base::codecs::to_xml;
 use crate::entities::hooks::{Cx, FeatureChange, NodeChange, NodeHooks};
 use crate::entities::machine::{SKEW_MAX, Step, Timestamp, Undo};
-use crate::model::rules::groups_to_record;
+use crate::model::rule_evaluation::groups_to_record;
 use crate::stanza::{Condition, StanzaError};
 use crate::store::Write;
 

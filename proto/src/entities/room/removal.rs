@@ -12,6 +12,7 @@ use super::{Change, Room};
 use crate::entities::hooks::RoomEvent;
 use crate::entities::machine::{Effect, Env, Step};
 use crate::model::accounts::{Operation, references};
+use crate::model::rule_evaluation::owners_exempting;
 use crate::stanza::Stanza;
 use crate::store::Write;
 
@@ -71,7 +72,7 @@ impl Room {
         let name = crate::model::names::Name::from(&self.address);
         self.config.persistent
             && (!self.granted.is_empty()
-                || !env.options.rules.owners_exempting(&name).is_empty()
+                || !owners_exempting(&name, &env.options.rules).is_empty()
                 || name.is_contact(env.options))
     }
 

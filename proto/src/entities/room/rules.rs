@@ -21,7 +21,8 @@ use crate::entities::hooks::{RoomCx, Verdict};
 use crate::entities::machine::{Env, Step};
 use crate::entities::rules::of_service;
 use crate::model::author;
-use crate::model::rules::{Decision, Traffic, TrafficKind, groups_to_record};
+use crate::model::rule_evaluation::{Traffic, class_in, groups_to_record};
+use crate::model::rules::{Decision, TrafficKind};
 use crate::ns;
 use crate::stanza::Stanza;
 use crate::xml::{Build, el};
@@ -169,7 +170,7 @@ impl Room {
         };
 
         let rank = |user: BareJid| {
-            let class = options.rules.class_in(&self.address, &user, options);
+            let class = class_in(&self.address, &user, options);
             let is_changed = old.get(&class).is_none_or(|users| !users.contains(&user));
             RankedUser {
                 is_changed,

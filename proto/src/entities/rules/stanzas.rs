@@ -12,8 +12,8 @@ use crate::model::author;
 use crate::model::classify::{Content, classify};
 use crate::model::domains::DomainRef;
 use crate::model::options::{HostKind, Options};
-use crate::model::rules::traffic::host_of;
-use crate::model::rules::{Action, Decision, Rule, Traffic, TrafficKind};
+use crate::model::rule_evaluation::{Traffic, host_of};
+use crate::model::rules::{Action, Decision, Rule, TrafficKind};
 use crate::stanza::{Facts, Kind, MessageType, PresenceType, Stanza};
 
 /// Decides on a stanza that an account sends. An invitation through a room must also be permitted

@@ -14,7 +14,8 @@ use super::{Change, Session};
 use crate::entities::hooks::{FeatureChange, State};
 use crate::entities::machine::{Env, Machine, Step};
 use crate::model::options::HostKind;
-use crate::model::rules::{Decision, Traffic, TrafficKind};
+use crate::model::rule_evaluation::Traffic;
+use crate::model::rules::{Decision, TrafficKind};
 use crate::stanza::{PresenceType, Stanza};
 
 /// The contacts with which the rules permitted no presence when the session last compared them.

@@ -73,10 +73,9 @@ impl Session {
         // at once. They are not replicated.
         if self.resources.is_empty() && self.transient.groups.early.is_none() {
             self.transient.groups.generation = generation;
-            return self.roster.share_offline(
-                &self.address,
-                env.options.groups.visible(&self.address, env.options),
-            );
+            return self
+                .roster
+                .share_offline(&self.address, env.options.visible_groups(&self.address));
         }
 
         self.transient.groups.due.get_or_insert(env.now);
@@ -100,7 +99,7 @@ impl Session {
         self.transient.groups.generation = step.options.generation();
         self.transient.groups.due = None;
 
-        let lists = step.options.groups.visible(&self.address, step.options);
+        let lists = step.options.visible_groups(&self.address);
         if self.resources.is_empty() {
             self.roster.share_offline(&self.address, lists);
             return self.release_early_probes(step);

@@ -112,7 +112,7 @@ pub(super) fn share_large_group(from: &Jid, to: &Jid, options: &Options) -> bool
         return false;
     }
 
-    let lists = options.groups.visible(&to.to_bare(), options);
+    let lists = options.visible_groups(&to.to_bare());
     let sender = from.to_bare();
     lists
         .iter()

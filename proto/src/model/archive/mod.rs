@@ -7,7 +7,7 @@
 //! After a clock was set back, new ids are ahead of the date. Such entries carry their
 //! dates: see [`dated`].
 
-mod clock;
+mod first_date;
 mod hold;
 pub mod imported;
 pub(crate) mod last_sweep;
@@ -19,13 +19,13 @@ use std::borrow::Cow;
 use jid::{BareJid, Jid};
 use minidom::Element;
 pub use muster_store::conversation::{self, attribute};
-use serde::{Deserialize, Serialize};
 
 use crate::base::time::{SKEW_MAX, Timestamp};
+pub use crate::model::archive_preference::Preference;
+pub use crate::model::retention_clock::{ACCEPTED_DATE, AcceptedDate, RetentionClock};
 use crate::ns;
 use crate::stanza::{Facts, Stanza};
 
-pub use clock::{ACCEPTED_DATE, AcceptedDate, RetentionClock};
 pub use hold::HELD;
 pub(crate) use limits::Limits;
 pub(crate) use remains::RemainsScan;
@@ -42,19 +42,6 @@ crate::store::table! {
 
 /// A day, in the unit of ids.
 pub const DAY: u64 = 86_400_000_000;
-
-/// The messages that an account archives unless its user chooses otherwise (XEP-0441 §2.2).
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Preference {
-    /// All messages.
-    #[default]
-    Always,
-    /// Messages from and to contacts.
-    Roster,
-    /// No messages.
-    Never,
-}
 
 /// The id of a message for programs: the id that its sender gave it, or else its id in the archive.
 pub fn message_id<'a>(of_sender: Option<&'a str>, archive_id: &'a str) -> &'a str {

@@ -10,10 +10,7 @@ use jid::BareJid;
 use parking_lot::RwLock;
 
 use super::{Group, GroupId, Member, MemberList, Role, quota};
-use crate::model::options::Options;
 
-/// The number of groups whose members one account has as contacts.
-const VISIBLE_GROUPS_MAX: usize = 100;
 /// The number of granted rooms that are listed for one account.
 const LISTED_ROOMS_MAX: usize = 1_000;
 
@@ -257,34 +254,18 @@ impl LiveGroups {
             .collect()
     }
 
-    /// The groups whose members are contacts of an account, in the order of their ids.
-    ///
-    /// An account has at most `limits.roster_items_max` shared contacts. Above that limit its
-    /// largest groups are left out.
-    pub fn visible(&self, account: &BareJid, options: &Options) -> Vec<MemberList> {
-        let mut lists = self.candidates(account, options);
-        lists.sort_by(|a, b| (a.members().len(), a.id()).cmp(&(b.members().len(), b.id())));
-        lists.dedup();
-        lists.truncate(VISIBLE_GROUPS_MAX);
-        if !options.shares_contacts(lists.iter().map(|list| list.members().len()).sum()) {
-            let mut contacts = BTreeSet::new();
-            let fitting = lists.iter().take_while(|list| {
-                contacts.extend(list.addresses());
-                options.shares_contacts(contacts.len())
-            });
-            let fitting = fitting.count();
-            lists.truncate(fitting);
-        }
-        lists.sort_by(|a, b| a.id().cmp(b.id()));
-        lists
-    }
-
-    fn candidates(&self, account: &BareJid, options: &Options) -> Vec<MemberList> {
+    /// The groups that the groups of an account see. A group counts on either side only if its
+    /// number of members `fits`.
+    pub(crate) fn seen_from(
+        &self,
+        account: &BareJid,
+        fits: impl Fn(usize) -> bool,
+    ) -> Vec<MemberList> {
         let table = self.0.table.read();
         let Some(domain) = table.domains.get(account.domain().as_str()) else {
             return vec![];
         };
-        let fits = |loaded: &&Loaded| options.shares_contacts(loaded.list.members().len());
+        let fits = |loaded: &&Loaded| fits(loaded.list.members().len());
         let mut lists = vec![];
         for own in table.groups_of(account).filter(fits) {
             let seen = domain.linked(own.list.id(), &own.group).filter(fits);
@@ -324,14 +305,14 @@ impl LiveGroups {
             .collect()
     }
 
-    /// Counts the groups that would share contacts, but have too many members.
-    pub fn count_oversized(&self, options: &Options) -> usize {
+    /// Counts the groups whose settings share contacts, and whose number of members `is_counted`.
+    pub(crate) fn count_sharing(&self, is_counted: impl Fn(usize) -> bool) -> usize {
         let mut count = 0;
         for domain in self.0.table.read().domains.values() {
             for (id, Loaded { group, list, .. }) in &domain.groups {
                 let shares =
                     group.members_see_each_other || domain.linked(id, group).next().is_some();
-                count += usize::from(shares && !options.shares_contacts(list.members().len()));
+                count += usize::from(shares && is_counted(list.members().len()));
             }
         }
         count

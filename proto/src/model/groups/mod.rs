@@ -3,7 +3,7 @@
 //!
 //! The store has each group, its members, and the groups of each account. Operations
 //! change them, with or without a cluster. Each node keeps a copy of all groups ([`LiveGroups`]),
-//! from which sessions, rooms and [`Options::allows`] read.
+//! from which sessions, rooms and [`allows`](crate::options::Options::allows) read.
 
 pub(crate) mod live;
 mod member_list;
@@ -19,7 +19,6 @@ pub(crate) use self::live::differing;
 pub use self::live::{Affected, LiveGroups};
 pub use self::member_list::{MemberList, Patch};
 pub use self::quota::GROUP_BYTES;
-use crate::model::options::Options;
 use crate::store::StoreError;
 
 /// The number of groups in one domain.
@@ -140,37 +139,6 @@ impl Group {
         }
     }
 
-    /// Checks the id and the settings, as [`put`](crate::groups::put) does.
-    ///
-    /// # Errors
-    /// [`GroupError::Invalid`].
-    pub fn check(&self, id: &GroupId, options: &Options) -> Result<(), GroupError> {
-        let is_name = |text: &String| !text.is_empty() && *text == clean_name(text);
-        let is_room = |room: &&BareJid| {
-            room.node().is_some() && options.conference(room.domain().as_str()).is_some()
-        };
-        let problem = if options.domain(&id.domain).is_none() {
-            format!("The domain {} is not hosted here.", id.domain)
-        } else if ![&id.id, &self.name]
-            .into_iter()
-            .chain(&self.sees)
-            .all(is_name)
-        {
-            format!(
-                "The id and the name of a group need 1 to {NAME_BYTES_MAX} bytes, without control characters or outer spaces."
-            )
-        } else if self.description.len() > DESCRIPTION_BYTES_MAX {
-            format!("The description of a group may have {DESCRIPTION_BYTES_MAX} bytes.")
-        } else if self.sees.len().max(self.rooms.len()) > LINKS_MAX {
-            format!("A group may have {LINKS_MAX} rooms and see {LINKS_MAX} other groups.")
-        } else if let Some(room) = self.rooms.iter().find(|room| !is_room(room)) {
-            format!("{room} is not the address of a room on this server.")
-        } else {
-            return Ok(());
-        };
-        Err(GroupError::Invalid(problem))
-    }
-
     /// Whether an invitation can add a user. Nobody may gain a role by a link, and a directory sets
     /// the members of its groups.
     pub fn takes_invited_users(&self) -> bool {
@@ -187,12 +155,4 @@ pub fn clean_name(text: &str) -> String {
     let text = text.trim_start();
     let end = (0..=text.len().min(NAME_BYTES_MAX)).rfind(|end| text.is_char_boundary(*end));
     text[..end.unwrap_or_default()].trim_end().to_owned()
-}
-
-impl Options {
-    /// Whether a group with this number of members is small enough to share contacts. A larger one
-    /// grants only rooms and a role.
-    pub fn shares_contacts(&self, members: usize) -> bool {
-        members <= self.limits.roster_items_max
-    }
 }

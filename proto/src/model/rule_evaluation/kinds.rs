@@ -2,9 +2,10 @@
 
 use jid::Jid;
 
-use super::{Traffic, TrafficKind};
+use super::Traffic;
 use crate::model::classify::{Content, classify};
 use crate::model::options::{HostKind, Options};
+use crate::model::rules::TrafficKind;
 use crate::ns;
 use crate::stanza::{Facts, Kind, MessageType, PresenceType, Stanza};
 

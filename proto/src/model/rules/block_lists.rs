@@ -14,7 +14,6 @@ use minidom::Element;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-use crate::model::options::Options;
 use crate::ns;
 use crate::stanza::{IqType, Stanza};
 use crate::xml::{Build, el};
@@ -164,10 +163,9 @@ pub struct ListEvent {
 }
 
 impl ListEvent {
-    /// Reads a message. `None`: it is no such notification.
-    pub fn of(message: &Stanza, options: &Options) -> Option<Self> {
-        let mut lists = options
-            .block_lists
+    /// Reads a message. `None`: it is no notification for one of these lists.
+    pub fn of(message: &Stanza, lists: &[BlockList]) -> Option<Self> {
+        let mut lists = lists
             .iter()
             .filter(|it| it.is_sender_of(message) && !message.is_answer() && !message.is_request())
             .peekable();

@@ -10,10 +10,9 @@ use aho_corasick::automaton::Automaton;
 use aho_corasick::nfa::contiguous::NFA;
 use foldhash::fast::RandomState;
 
-use super::live::{Party, Traffic};
-use super::{ALL_DOMAINS, Pattern, RULES_MAX, Rule, text};
+use super::{ALL_DOMAINS, Party, Pattern, RULES_MAX, Rule, text};
 use crate::model::groups::GroupId;
-use crate::model::names::Name;
+use crate::stanza::Stanza;
 
 /// The conditions of a domain's list that an evaluation can visit without a decision: counting
 /// rules, filters and block lists.
@@ -53,7 +52,7 @@ pub struct RuleList {
     pub(super) counters: Vec<Arc<AtomicU64>>,
     addresses: HashMap<String, Sides, RandomState>,
     subdomains: HashMap<String, Sides, RandomState>,
-    pub(super) groups: HashMap<GroupId, Sides, RandomState>,
+    groups: HashMap<GroupId, Sides, RandomState>,
     /// For each side, the rules that match all external addresses. Then the same
     /// for hosted addresses.
     by_hosted: [[Bits; 2]; 2],
@@ -136,14 +135,14 @@ impl RuleList {
         })
     }
 
-    /// Whether a rule lets the traffic of this name pass.
-    pub(super) fn exempts(&self, name: &Name) -> bool {
-        let is_indexed = match name {
-            Name::Address(it) => it.node().is_none() || self.addresses.contains_key(it.as_str()),
-            Name::Group(id) => self.groups.contains_key(id),
-        };
-        let changes = |rule: &Rule| rule.clone().without_exemption(name).as_ref() != Some(rule);
-        is_indexed && self.rules.iter().any(changes)
+    /// Whether a rule has this bare address or domain as a pattern.
+    pub(crate) fn names_address(&self, address: &str) -> bool {
+        self.addresses.contains_key(address)
+    }
+
+    /// Whether a rule has this group as a pattern.
+    pub(crate) fn names_group(&self, id: &GroupId) -> bool {
+        self.groups.contains_key(id)
     }
 
     fn add(&mut self, position: usize, rule: &Rule) -> Result<(), String> {
@@ -210,7 +209,7 @@ impl RuleList {
     }
 
     /// The rules whose `from` matches an address, and those whose `to` does.
-    pub(super) fn sides(&self, party: &Party<'_>) -> [Bits; 2] {
+    pub(crate) fn sides(&self, party: &Party<'_>) -> [Bits; 2] {
         let mut found = self.by_hosted[usize::from(party.domain().is_some())];
         let mut add = |sides: Option<&Sides>| {
             if let Some([from, to]) = sides {
@@ -241,10 +240,13 @@ impl RuleList {
         found
     }
 
-    /// The positions of the matching rules, in order.
-    pub(super) fn matches(
+    /// The positions of the matching rules, in order. The arguments are those of a
+    /// [`Traffic`](crate::rules::Traffic).
+    pub(crate) fn matches(
         &self,
-        traffic: &Traffic<'_>,
+        kinds: u8,
+        is_contact: Option<bool>,
+        stanza: Option<&Stanza>,
         from: &Party<'_>,
         to: &Party<'_>,
     ) -> Vec<usize> {
@@ -253,7 +255,7 @@ impl RuleList {
             .by_kind
             .iter()
             .enumerate()
-            .filter(|(kind, _)| traffic.kinds >> kind & 1 == 1)
+            .filter(|(kind, _)| kinds >> kind & 1 == 1)
         {
             for (found, rules) in found.iter_mut().zip(rules) {
                 *found |= rules;
@@ -261,7 +263,7 @@ impl RuleList {
         }
         let sender = self.sides(from);
         let receiver = self.sides(to);
-        let contact = &self.by_contact[traffic.is_contact.map_or(2, usize::from)];
+        let contact = &self.by_contact[is_contact.map_or(2, usize::from)];
         let domain = &self.by_same_domain[usize::from(from.shares_domain(to))];
         let mut needs_text = 0;
         for (word, found) in found.iter_mut().enumerate() {
@@ -271,9 +273,7 @@ impl RuleList {
             needs_text |= *found & !self.without_text[word];
         }
         let mut by_text = self.without_text;
-        if let (Some((search, rules)), Some(stanza), 1..) =
-            (&self.texts, traffic.stanza, needs_text)
-        {
+        if let (Some((search, rules)), Some(stanza), 1..) = (&self.texts, stanza, needs_text) {
             for it in occurring(search, &text::of(stanza, to.is_room())) {
                 rules[it].add_to(&mut by_text);
             }

@@ -12,18 +12,16 @@
 pub mod block_lists;
 mod index;
 mod live;
-mod recorded;
+mod party;
 mod text;
-pub(crate) mod traffic;
 
 use jid::BareJid;
 use serde::{Deserialize, Serialize};
 
 pub use self::index::RuleList;
-pub use self::live::{Decision, LiveRules, Match, Traffic};
-pub(crate) use self::recorded::groups_to_record;
+pub use self::live::{Decision, LiveRules, Match};
+pub(crate) use self::party::Party;
 use crate::model::groups::{GroupId, clean_name};
-use crate::model::names::Name;
 
 /// The owner of the cluster's list. The owner of each other list is the name of a domain.
 pub const ALL_DOMAINS: &str = "*";
@@ -53,7 +51,7 @@ pub struct Rule {
     /// The kinds of traffic.
     #[serde(default, skip_serializing_if = "is_default")]
     pub kinds: Vec<TrafficKind>,
-    /// The required value of [`Traffic::is_contact`].
+    /// The required value of [`Traffic::is_contact`](crate::rules::Traffic::is_contact).
     #[serde(default, skip_serializing_if = "is_default")]
     pub contact: Option<bool>,
     /// Whether both addresses belong to one hosted domain.
@@ -178,23 +176,6 @@ impl Rule {
     /// Whether a match ends the evaluation of its list.
     pub fn decides(&self) -> bool {
         self.stops() || !self.count_only && self.action == Action::Pass
-    }
-
-    /// The rule without the exemption of a name. `None`: the rule exempts nobody else.
-    pub(crate) fn without_exemption(mut self, name: &Name) -> Option<Self> {
-        if self.action != Action::Pass {
-            return Some(self);
-        }
-
-        for side in [&mut self.from, &mut self.to] {
-            let count = side.len();
-            side.retain(|entry| !name.covers(entry));
-            // An empty list would match all addresses.
-            if count > 0 && side.is_empty() {
-                return None;
-            }
-        }
-        Some(self)
     }
 
     /// Checks the texts of the rule. The error is for administrators.

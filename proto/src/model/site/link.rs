@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::PARTITIONS;
 use crate::base::time::Timestamp;
+pub use crate::model::topology::LinkLimits;
 
 /// The bytes that an outbox sends without a confirmation: about 7,000 chat messages.
 pub const WINDOW_BYTES: usize = 4 << 20;
@@ -17,29 +17,6 @@ pub const WINDOW_BYTES: usize = 4 << 20;
 pub const BATCH_BYTES: usize = 256 * 1024;
 /// The maximum size of a frame: a full batch and one entry of the largest size.
 pub const FRAME_BYTES_MAX: usize = 2 * super::entry::CONTENT_BYTES_MAX;
-
-crate::with_defaults! {
-    /// The limits of the log from this site to each other site.
-    #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-    pub struct LinkLimits {
-        /// The bytes that may wait for one site. Each partition gets an equal part.
-        pub link_bytes_max: u64 = 4 << 30,
-        /// The bytes of one sender that may wait for one site.
-        pub sender_bytes_max: u64 = 64 << 20,
-        /// The seconds after which a waiting message returns as an error.
-        pub backlog_seconds_max: u64 = 7 * 86_400,
-        /// The seconds for which confirmed entries are kept, for a site that loses its newest data.
-        /// A cut does not count.
-        pub replay_seconds: u64 = 3_600,
-    }
-}
-
-impl LinkLimits {
-    /// The bytes that may wait in one outbox.
-    pub fn partition_bytes_max(&self) -> u64 {
-        self.link_bytes_max / u64::from(PARTITIONS)
-    }
-}
 
 /// The id of an entry. As a position, it stands for this entry and all earlier ones.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -5,9 +5,7 @@
 
 use jid::Jid;
 
-use super::Sites;
 use super::entry::{Content, is_account};
-use crate::base::time::Timestamp;
 use crate::model::options::Options;
 use crate::model::roster::Verb;
 use crate::stanza::{Kind, MessageType, Stanza};
@@ -36,13 +34,5 @@ impl Content {
             Self::Fanout { stanza, to } => to.retain(|to| needs_replay(to, stanza, options)),
             _ => {}
         }
-    }
-}
-
-impl Sites {
-    /// The end of the second in which this site was last recovered. `None`: it was never recovered.
-    pub(crate) fn recovered_at(&self) -> Option<Timestamp> {
-        let seconds = self.table()?.get(self.me())?.generation;
-        (seconds > 0).then_some(Timestamp(seconds.saturating_add(1).saturating_mul(1_000)))
     }
 }

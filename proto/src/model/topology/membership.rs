@@ -258,7 +258,7 @@ impl SiteTable {
 }
 
 #[cfg(test)]
-pub(super) mod tests {
+pub(crate) mod tests {
     use super::*;
 
     fn site(name: &str, prefix: Option<&str>) -> Result<Site, String> {
@@ -266,7 +266,7 @@ pub(super) mod tests {
     }
 
     /// The copy of one of three sites.
-    pub(in crate::model::site) fn table(me: u8) -> SiteTable {
+    pub(crate) fn table(me: u8) -> SiteTable {
         let mut table = SiteTable::first(site("verona", None).unwrap());
         for name in ["mantua", "padua"] {
             table.add(site(name, None).unwrap()).unwrap();

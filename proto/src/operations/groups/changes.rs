@@ -343,7 +343,7 @@ pub async fn put(
     id: &GroupId,
     group: &Group,
 ) -> Result<bool, GroupError> {
-    group.check(id, host.options())?;
+    host.options().check_group(id, group)?;
     replace(host, id, Some(group)).await
 }
 

@@ -244,7 +244,7 @@ impl Restore<'_> {
 
         self.limit_group(id, &mut group, removal, returning, plan)
             .await?;
-        let checked = group.check(id, &self.config.options);
+        let checked = self.config.options.check_group(id, &group);
         Ok(checked
             .map_err(|error| plan.note(id, format!("The group does not return. {error}")))
             .ok()

@@ -139,7 +139,7 @@ impl<M: Responder> Command<M> for ShowRoster {
         let roster = ROSTER.all(account);
         let account = account.clone();
         call.require_reachable(&account, cx.step)?;
-        let lists = cx.step.options.groups.visible(&account, cx.step.options);
+        let lists = cx.step.options.visible_groups(&account);
         let form = roster.map(move |contacts| {
             let items = roster::with_shared_contacts(contacts, &account, lists)
                 .into_iter()

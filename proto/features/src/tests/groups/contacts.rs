@@ -260,7 +260,7 @@ fn the_limit_of_the_roster_applies_to_shared_contacts_separately() {
     assert_eq!(roster(&mut world, a).len(), 2);
     add(&mut world, "Town", &["c"]);
     assert_eq!(roster(&mut world, a).len(), 0);
-    assert_eq!(world.options.groups.count_oversized(&world.options), 1);
+    assert_eq!(world.options.count_oversized_groups(), 1);
 }
 
 #[test]
@@ -311,10 +311,10 @@ fn a_new_member_of_a_large_group_costs_each_member_one_push_and_a_small_change()
     let mut world = house(&numbered(2_000));
     let u1 = world.bind("u1@capulet.lit/r");
     assert_eq!(roster(&mut world, u1).len(), 1_999);
-    let before = world.options.groups.visible(&bare("u1"), &world.options);
+    let before = world.options.visible_groups(&bare("u1"));
     add(&mut world, "House", &["juliet"]);
     assert_eq!(world.hears(u1).len(), 1, "one push");
-    let after = world.options.groups.visible(&bare("u1"), &world.options);
+    let after = world.options.visible_groups(&bare("u1"));
     assert!(
         serde_json::to_vec(&after[0].patch_from(&before[0]))
             .unwrap()

@@ -113,8 +113,8 @@ pub(super) fn merge(personal: Option<&Item>, shared: Option<Item>) -> Option<Cow
     Some(Cow::Owned(item))
 }
 
-/// Adds the members of the [visible](crate::groups::LiveGroups::visible) groups to the fields of
-/// its stored roster, for a report or an export.
+/// Adds the members of the [visible](crate::options::Options::visible_groups) groups to the fields
+/// of its stored roster, for a report or an export.
 pub fn with_shared_contacts(
     stored: Vec<(BareJid, Item)>,
     account: &BareJid,

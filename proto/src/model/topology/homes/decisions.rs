@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::stored::StoredHome;
 use super::{HomeRecord, HomeState};
 use crate::base::time::Timestamp;
-use crate::model::site::{SiteId, SiteTable};
+use crate::model::topology::{SiteId, SiteTable};
 
 /// A home releases a name that was not needed for this time.
 pub const GRACE: Duration = Duration::from_secs(10 * 60);

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use parking_lot::Mutex;
 
 use super::registry::AddressKey;
-use crate::model::site::{SITES_MAX, SiteId};
+use crate::model::topology::{SITES_MAX, SiteId};
 
 /// The movers of all addresses, in the memory of one node.
 #[derive(Debug, Default)]

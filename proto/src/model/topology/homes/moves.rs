@@ -6,7 +6,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{HomeRecord, HomeState};
-use crate::model::site::SiteId;
+use crate::model::topology::SiteId;
 
 /// The steps of a move, in their order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

@@ -13,7 +13,7 @@ use sha2::{Digest, Sha256};
 
 use super::movers::{Movers, site_bit};
 use super::{HomeEntry, HomeRecord, HomeState};
-use crate::model::site::{SITES_MAX, SiteId};
+use crate::model::topology::{SITES_MAX, SiteId};
 
 /// The number of parts in which the records are kept, stored and compared.
 pub const BUCKETS: usize = 256;

@@ -17,7 +17,7 @@ use super::moves::{IncomingCopy, Move};
 use super::registry::bucket_of;
 use super::{HomeEntry, HomeRecord, HomeState};
 use crate::base::time::Timestamp;
-use crate::model::site::{SiteId, SiteTable};
+use crate::model::topology::{SiteId, SiteTable};
 use crate::store::{
     CLUSTER, Field, FieldRange, Pages, Query, Reply, Select, StoreError, Write, table,
 };

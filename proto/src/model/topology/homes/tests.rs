@@ -1,8 +1,11 @@
 use std::time::Duration;
 
+use jid::Jid;
+
 use super::decisions::{GRACE, Grant, REMOVED_KEPT, Upkeep, Usage, grant, upkeep};
 use super::stored::{Progress, StoredHome};
 use super::*;
+use crate::base::time::Timestamp;
 use crate::options::Component;
 use crate::site::Site;
 
