@@ -79,6 +79,7 @@ pub mod events {
 /// Shared groups.
 pub mod groups {
     pub use crate::model::groups::*;
+    pub use crate::operations::group_removal::*;
     pub use crate::operations::groups::*;
 }
 

@@ -93,8 +93,9 @@ const LAYERS: &[&[&str]] = &[
     &["entities/site"],
     &["operations/lock"],
     &["operations/rules"],
-    // The removal of a group retires its name, and a retired name leaves all groups.
-    &["operations/groups", "operations/names"],
+    &["operations/groups"],
+    &["operations/names"],
+    &["operations/group_removal"],
     &["operations/accounts"],
     &["operations/archive"],
     &["operations/site"],

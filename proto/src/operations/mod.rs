@@ -4,6 +4,7 @@
 pub(crate) mod accounts;
 pub(crate) mod archive;
 pub mod export;
+pub(crate) mod group_removal;
 pub(crate) mod groups;
 pub(crate) mod lock;
 pub(crate) mod names;

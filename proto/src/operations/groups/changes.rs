@@ -21,7 +21,6 @@ use crate::model::groups::{GROUPS_MAX, Group, GroupError, GroupId, Member, clean
 use crate::model::names::Name;
 use crate::model::profile::USER_SEARCH;
 use crate::operations::lock::Lock;
-use crate::operations::names;
 use crate::store::{FieldRange, Store, StoreError, Write};
 
 /// The number of members in one query or one batch of writes.
@@ -296,7 +295,7 @@ async fn public_names(
 }
 
 /// Refuses a change of the copy that another site than the primary one keeps.
-fn require_primary(host: &impl AccountEnvironment) -> Result<(), GroupError> {
+pub(crate) fn require_primary(host: &impl AccountEnvironment) -> Result<(), GroupError> {
     let refusal = || GroupError::Invalid("Only the primary site changes shared groups.".into());
     host.options()
         .sites
@@ -347,15 +346,12 @@ pub async fn put(
     replace(host, id, Some(group)).await
 }
 
-/// Removes a group with its members and its rights. Returns whether it existed.
-///
-/// # Errors
-/// [`GroupError::Busy`], or the store failed.
-pub async fn remove(host: &impl AccountEnvironment, id: &GroupId) -> Result<bool, GroupError> {
-    require_primary(host)?;
-    if stored::get(host, id).await?.is_some() {
-        names::retire(host, &Name::Group(id.clone())).await?;
-    }
+/// Removes a group with its members. The caller has revoked the rights of the group's name. Returns
+/// whether the group existed.
+pub(crate) async fn erase(
+    host: &impl AccountEnvironment,
+    id: &GroupId,
+) -> Result<bool, GroupError> {
     replace(host, id, None).await
 }
 
@@ -412,10 +408,10 @@ pub(crate) async fn unlink(host: &impl AccountEnvironment, name: &Name) -> Outco
 /// Removes all groups of a domain.
 ///
 /// # Errors
-/// As [`remove`].
+/// As [`remove`](crate::groups::remove).
 pub async fn remove_all(host: &impl AccountEnvironment, domain: &str) -> Result<(), GroupError> {
     for id in GROUPS.all_names(domain).read(host).await? {
-        replace(host, &GroupId::new(domain, id), None).await?;
+        erase(host, &GroupId::new(domain, id)).await?;
     }
     Ok(host
         .write(vec![GROUP_DOMAINS.remove("cluster", domain)])
