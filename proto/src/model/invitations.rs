@@ -241,6 +241,12 @@ impl Invitation {
             .then(|| INVITATION_INDEX.remove(domain, &self.sort_key(token)))
     }
 
+    /// The write that frees its reserved name.
+    fn reservation_removal(&self, token: &Token) -> Option<Write> {
+        let name = self.name.as_ref()?;
+        Some(RESERVATIONS.remove(token.owner.domain().as_str(), name))
+    }
+
     /// The writes that remove it after its expiry. Another invitation can have reserved its name.
     pub fn expiry_writes(&self, token: &Token) -> Vec<Write> {
         [INVITATIONS.remove(&token.owner, &token.id)]
@@ -255,25 +261,18 @@ impl Invitation {
             used_by: Some(by.to_string()),
             ..self.clone()
         };
-        let domain = token.owner.domain().as_str();
-        let reservation = self
-            .name
-            .iter()
-            .map(|name| RESERVATIONS.remove(domain, name));
         let used = INVITATIONS.set(&token.owner, &token.id, &used);
-        [used].into_iter().chain(reservation).collect()
+        [used]
+            .into_iter()
+            .chain(self.reservation_removal(token))
+            .collect()
     }
 
     /// The writes after its owner or an administrator has revoked it.
     pub fn removal_writes(&self, token: &Token) -> Vec<Write> {
-        let domain = token.owner.domain().as_str();
-        let reservation = self
-            .name
-            .iter()
-            .map(|name| RESERVATIONS.remove(domain, name));
         self.expiry_writes(token)
             .into_iter()
-            .chain(reservation)
+            .chain(self.reservation_removal(token))
             .collect()
     }
 
