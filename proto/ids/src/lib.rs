@@ -1,8 +1,7 @@
 //! Identifiers that the cluster and the state machines share. They have a crate of their own, so
 //! that `muster_cluster` and `muster_proto` need not import each other.
 //!
-//! Begin with `Slot`, one of the 16,384 groups of addresses that nodes own. An `Incarnation`
-//! identifies one run of a node.
+//! Begin with [`Slot`] and [`Incarnation`].
 
 mod slot;
 

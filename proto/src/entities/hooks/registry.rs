@@ -148,8 +148,8 @@ impl Hooks {
         self.inline_bind.push(((ns, name), Box::new(answer)));
     }
 
-    /// Answers a request of type `get` at a session. `iq.from` and `iq.to` are set. If `place` is a
-    /// host, only local clients get this answer; see [`Hooks::host_iq`].
+    /// Answers a request of type `get` at a session. `iq.from` and `iq.to` are set.
+    /// At a host, only local clients get this answer; see [`Hooks::host_iq`].
     pub fn iq_get<F>(
         &mut self,
         address_kind: AddressKind,

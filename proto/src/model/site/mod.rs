@@ -1,8 +1,8 @@
-//! The decisions of sites. `docs/sites.md` describes sites for operators.
+//! The decisions of [sites](Site), such as those about [homes]. `docs/sites.md` describes sites for
+//! operators.
 //!
-//! Each site has its own view, leases and store. Every account and room has one home site, which
-//! stores and runs it. A *cut* is a time in which two sites cannot reach each other. A *backlog*
-//! consists of the stanzas that have waited at another site, for example during a cut.
+//! A *cut* is a time in which two sites cannot reach each other. A *backlog* consists of the
+//! stanzas that have waited at another site, for example during a cut.
 
 mod answers;
 pub mod attempts;

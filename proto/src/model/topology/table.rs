@@ -26,7 +26,7 @@ pub struct SiteTable {
     pub sites: Vec<Site>,
 }
 
-/// One site.
+/// One site: a cluster with its own view, leases and store.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Site {
     /// Its name: lower-case letters, digits and hyphens.
