@@ -15,6 +15,7 @@ pub(in crate::wide) const SETTINGS: &str = "\
 offline_messages_max = 1000000
 persistent_rooms_max = 1000000
 room_affiliations_max = 1000000
+room_occupants_max = 1000000
 room_presences_per_minute_max = 1000000000
 room_sent_bytes_per_minute_max = 1000000000000
 roster_items_max = 1000000
