@@ -364,7 +364,7 @@ impl Session {
     }
 }
 
-/// Stanzas that [flow control](super::pacing) defers.
+/// Stanzas that flow control (`pacing.rs`) defers.
 impl Session {
     /// Whether the reserve can pay for the stanza.
     fn is_for_room(&self, stanza: &Stanza, address_kind: AddressKind) -> bool {
