@@ -8,6 +8,7 @@ use rustix::process::{Resource, Rlimit, Signal, setrlimit};
 
 use crate::Config;
 use crate::remote::recent_writes::RecentWrites;
+use crate::remote::worker_error::WorkerError;
 use crate::remote::{Request, worker};
 
 /// Runs the current test again in a child process. There, `start` must cause an abort.
@@ -43,11 +44,11 @@ impl worker::Worker for FaultyWorker {
     type Outcome = ();
     const SERVER: &str = "test";
 
-    async fn connect(&mut self) -> Result<(), String> {
+    async fn connect(&mut self) -> Result<(), WorkerError> {
         Ok(())
     }
 
-    async fn execute(&mut self, _: &[Request]) -> Result<Vec<()>, String> {
+    async fn execute(&mut self, _: &[Request]) -> Result<Vec<()>, WorkerError> {
         Ok(vec![])
     }
 
@@ -57,7 +58,7 @@ impl worker::Worker for FaultyWorker {
 
     fn answer(&mut self, _: Vec<Request>, _: Vec<()>) {}
 
-    async fn probe(&mut self) -> Result<(), String> {
+    async fn probe(&mut self) -> Result<(), WorkerError> {
         panic!("a bug")
     }
 }

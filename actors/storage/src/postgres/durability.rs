@@ -19,6 +19,7 @@ use tokio_postgres::{Client, Error, Row};
 use super::super::remote::queue::LATE;
 use super::super::remote::recent_writes::RecentWrites;
 use super::super::remote::worker::PROBE_TIME;
+use super::super::remote::worker_error::WorkerError;
 use super::super::{Config, Risk, RiskKind, StartError};
 use super::errors::{self, RetryAction};
 use super::listed_standbys::ListedStandbys;
@@ -50,7 +51,6 @@ const OF_HOSTS: &str = "key IN (SELECT 'standby ' || unnest(string_to_array($1, 
 
 const MAKE_SYNCHRONOUS: &str = "Set synchronous_standby_names in PostgreSQL, or list the standby in storage.url. \
     If the standby no longer exists, drop its replication slot.";
-const STANDBY_IS_LATE: &str = "no standby in storage.url has received the write";
 
 /// A row of [`STATE`].
 struct State {
@@ -210,10 +210,9 @@ impl DurabilityWatch {
     ///
     /// # Errors
     /// The server has failed, or must not be used.
-    pub(super) async fn check(&self, client: &Client) -> Result<(), String> {
-        let risks = self.update(client).await;
-        self.recent
-            .heed(&risks.map_err(|error| errors::text(&error))?)
+    pub(super) async fn check(&self, client: &Client) -> Result<(), WorkerError> {
+        let risks = self.update(client).await?;
+        self.recent.heed(&risks)
     }
 
     /// Reads the risks of the primary, and decides whether writes wait for a listed standby.
@@ -284,7 +283,7 @@ impl DurabilityWatch {
         &self,
         client: &Client,
         time_max: Duration,
-    ) -> Result<(), String> {
+    ) -> Result<(), WorkerError> {
         if !self.last.lock().awaits_standby {
             return Ok(());
         }
@@ -301,12 +300,12 @@ impl DurabilityWatch {
                     "writes wait for an asynchronous standby of PostgreSQL; start it, or remove it from storage.url"
                 );
             }
-            return Err(STANDBY_IS_LATE.to_owned());
+            return Err(WorkerError::StandbyLate);
         };
 
         if let Some(seconds) = self.outage.ends() {
             tracing::info!(seconds, "a standby of PostgreSQL receives the writes again");
         }
-        waited.map_err(|error: Error| errors::text(&error))
+        waited.map_err(|error: Error| error.into())
     }
 }

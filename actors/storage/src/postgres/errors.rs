@@ -5,6 +5,8 @@ use std::error::Error as _;
 use tokio_postgres::Error;
 use tokio_postgres::error::SqlState;
 
+use super::super::remote::worker_error::WorkerError;
+
 /// The start of the reason that the failed query of Citus's shards quotes.
 pub(super) const WORKER_UNAVAILABLE: &str = "a Citus worker is unavailable: ";
 
@@ -80,5 +82,11 @@ pub(super) fn text(error: &Error) -> String {
         },
         (None, Some(cause)) => format!("{error}: {cause}"),
         (None, None) => error.to_string(),
+    }
+}
+
+impl From<Error> for WorkerError {
+    fn from(error: Error) -> Self {
+        Self::Server(text(&error))
     }
 }

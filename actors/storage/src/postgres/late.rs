@@ -16,6 +16,7 @@ use tokio::time::{self, Instant};
 use tokio_postgres::Error;
 
 use super::super::remote::worker::RETRY;
+use super::super::remote::worker_error::WorkerError;
 use super::connection::{Connection, WorkerConnections};
 use super::errors::{self, RetryAction};
 use super::server::Server;
@@ -24,7 +25,6 @@ use super::sql::{Value, run, signed};
 /// A statement whose result is needed late may take this many timeouts before it is cancelled. The
 /// connection for checks is replaced after the same time.
 const TIMEOUTS_MAX: u32 = 6;
-const LOST: &str = "the primary of PostgreSQL does not serve the connection";
 
 /// Finds the connection `$1`, unless it has waited for its client for `$2` milliseconds. Cancels
 /// its statement if `$3` is 1. The first column tells whether it waits for a standby.
@@ -56,7 +56,7 @@ pub(super) async fn watch<T>(
     workers: &WorkerConnections,
     is_needed_late: bool,
     work: impl Future<Output = T>,
-) -> Result<T, String> {
+) -> Result<T, WorkerError> {
     // The coordinator of Citus does not show whether a worker has been replaced.
     let timeouts = if is_needed_late && !server.is_distributed {
         TIMEOUTS_MAX
@@ -82,7 +82,7 @@ pub(super) async fn watch<T>(
     tokio::select! {
         biased;
         result = work => Ok(result),
-        () = lost => Err(LOST.to_owned()),
+        () = lost => Err(WorkerError::ConnectionLost),
     }
 }
 

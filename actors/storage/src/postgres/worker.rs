@@ -13,9 +13,9 @@ use tokio_postgres::{Error, Row};
 
 use super::super::StartError;
 use super::super::remote::access_log::ChangeId;
-use super::super::remote::queue::LATE;
 use super::super::remote::recent_writes::{MarkKey, RecentWrites, Replay};
 use super::super::remote::worker::{PROBE_TIME, Worker};
+use super::super::remote::worker_error::WorkerError;
 use super::super::remote::{Request, RequestBody};
 use super::connection::WorkerConnections;
 use super::durability::DurabilityWatch;
@@ -32,7 +32,6 @@ use super::writes;
 
 /// The time limit for the first connection. Several attempts can go to a silent host.
 const FIRST_CONNECT_TIME_MAX: Duration = Duration::from_secs(60);
-const REPLACED: &str = "another server has taken over";
 
 /// The result of a request.
 pub(super) enum Outcome {
@@ -63,10 +62,10 @@ impl Worker for StoreWorker {
     async fn start(&mut self) -> Result<(), StartError> {
         self.open_session(FIRST_CONNECT_TIME_MAX)
             .await
-            .map_err(StartError::PostgresUnreachable)
+            .map_err(|error| StartError::PostgresUnreachable(error.to_string()))
     }
 
-    async fn connect(&mut self) -> Result<(), String> {
+    async fn connect(&mut self) -> Result<(), WorkerError> {
         if let Some(session) = &mut self.session {
             session.end_detour();
         }
@@ -83,9 +82,9 @@ impl Worker for StoreWorker {
         self.check_durability().await
     }
 
-    async fn probe(&mut self) -> Result<(), String> {
+    async fn probe(&mut self) -> Result<(), WorkerError> {
         // The session is taken out and put back only on success, so an error drops the connection.
-        let session = self.session.take().ok_or(REPLACED)?;
+        let session = self.session.take().ok_or(WorkerError::Replaced)?;
         let found = late::watch(
             &self.server,
             &session.client.name,
@@ -95,7 +94,7 @@ impl Worker for StoreWorker {
         )
         .await?;
 
-        if found.map_err(|error| errors::text(&error))? != session.started {
+        if found? != session.started {
             drop(session);
             return self.connect().await;
         }
@@ -107,8 +106,8 @@ impl Worker for StoreWorker {
         Ok(())
     }
 
-    async fn execute(&mut self, group: &[Request]) -> Result<Vec<Outcome>, String> {
-        let session = self.session.take().ok_or(REPLACED)?;
+    async fn execute(&mut self, group: &[Request]) -> Result<Vec<Outcome>, WorkerError> {
+        let session = self.session.take().ok_or(WorkerError::Replaced)?;
         let writes = group
             .iter()
             .any(|request| matches!(request.body, RequestBody::Write(..)));
@@ -142,7 +141,7 @@ impl Worker for StoreWorker {
         {
             self.session = Some(session);
         }
-        served.map_err(|error| errors::text(&error))
+        Ok(served?)
     }
 
     fn recent_writes(&self) -> Arc<RecentWrites> {
@@ -201,7 +200,7 @@ impl StoreWorker {
     }
 
     /// Fails while the server can lose writes by itself.
-    async fn check_durability(&mut self) -> Result<(), String> {
+    async fn check_durability(&mut self) -> Result<(), WorkerError> {
         let Some(durability) = &self.durability else {
             return Ok(());
         };
@@ -209,7 +208,7 @@ impl StoreWorker {
             return Ok(());
         }
 
-        let session = self.session.take().ok_or(REPLACED)?;
+        let session = self.session.take().ok_or(WorkerError::Replaced)?;
         let name = &session.client.name;
         let check = durability.check(&session.client);
         late::watch(&self.server, name, &session.workers, false, check).await??;
@@ -252,20 +251,15 @@ impl StoreWorker {
     }
 
     /// Replaces the connection. The server must accept the new one within `time_max`.
-    async fn open_session(&mut self, time_max: Duration) -> Result<(), String> {
+    async fn open_session(&mut self, time_max: Duration) -> Result<(), WorkerError> {
         self.session = None;
         self.is_checked = false;
         let client = within(time_max, self.server.connect()).await?;
         let name = client.name.clone();
 
         let prepare = async {
-            let mut session = PostgresSession::new(client)
-                .await
-                .map_err(|error| errors::text(&error))?;
-            session
-                .connect_to_workers(&self.server)
-                .await
-                .map_err(|error| errors::text(&error))?;
+            let mut session = PostgresSession::new(client).await?;
+            session.connect_to_workers(&self.server).await?;
             *self.server.identity.write() = session.identity;
             self.recent
                 .replay(&mut session, Instant::now())
@@ -286,12 +280,12 @@ impl StoreWorker {
         session: &PostgresSession,
         group: &[Request],
         outcomes: &[Outcome],
-    ) -> Result<(), String> {
+    ) -> Result<(), WorkerError> {
         // The lock keeps a replay on another thread from beginning between the check
         // and the last batch.
         let identity = self.server.identity.read();
         if session.identity != *identity {
-            return Err(REPLACED.to_owned());
+            return Err(WorkerError::Replaced);
         }
 
         let now = Instant::now();
@@ -308,16 +302,15 @@ impl StoreWorker {
 }
 
 impl Replay for PostgresSession {
-    async fn marks(&mut self, keys: &[MarkKey]) -> Result<Vec<u64>, String> {
-        queries::marks(self, keys)
-            .await
-            .map_err(|error| errors::text(&error))
+    async fn marks(&mut self, keys: &[MarkKey]) -> Result<Vec<u64>, WorkerError> {
+        Ok(queries::marks(self, keys).await?)
     }
 
-    async fn repeat(&mut self, group: &[Request]) -> Result<Vec<Result<(), StoreError>>, String> {
-        let outcomes = serve(self, group)
-            .await
-            .map_err(|error| errors::text(&error))?;
+    async fn repeat(
+        &mut self,
+        group: &[Request],
+    ) -> Result<Vec<Result<(), StoreError>>, WorkerError> {
+        let outcomes = serve(self, group).await?;
         let written = |outcome| {
             if let Outcome::Written(written) = outcome {
                 Some(written.map(drop))
@@ -332,11 +325,8 @@ impl Replay for PostgresSession {
 async fn within<T>(
     time_max: Duration,
     work: impl Future<Output = Result<T, Error>>,
-) -> Result<T, String> {
-    time::timeout(time_max, work)
-        .await
-        .map_err(|_| LATE)?
-        .map_err(|error| errors::text(&error))
+) -> Result<T, WorkerError> {
+    Ok(time::timeout(time_max, work).await??)
 }
 
 /// Executes a group, and returns one outcome for each request, in the same order. Requests to the

@@ -14,9 +14,9 @@ use redis::{Cmd, ErrorKind, Pipeline, RedisError, RedisResult, Value, cmd};
 use tokio::time;
 
 use super::super::Risk;
-use super::super::remote::queue::LATE;
 use super::super::remote::recent_writes::{MarkKey, RecentWrites, Replay};
 use super::super::remote::worker::{PROBE_TIME, Worker};
+use super::super::remote::worker_error::WorkerError;
 use super::super::remote::{Request, RequestBody};
 use super::cluster_slot::hash_slot_of;
 use super::errors::{self, RetryAction};
@@ -54,7 +54,7 @@ impl Worker for StoreWorker {
     type Outcome = Vec<Value>;
     const SERVER: &str = "Redis";
 
-    async fn connect(&mut self) -> Result<(), String> {
+    async fn connect(&mut self) -> Result<(), WorkerError> {
         let generation = self.server.master_generation().current();
         if self.master_generation != generation {
             self.disconnect();
@@ -76,11 +76,11 @@ impl Worker for StoreWorker {
         self.confirm_expired().await
     }
 
-    async fn probe(&mut self) -> Result<(), String> {
+    async fn probe(&mut self) -> Result<(), WorkerError> {
         self.probe_slots([self.slot]).await
     }
 
-    async fn execute(&mut self, group: &[Request]) -> Result<Vec<Vec<Value>>, String> {
+    async fn execute(&mut self, group: &[Request]) -> Result<Vec<Vec<Value>>, WorkerError> {
         let mut by = ScriptReference::Hash;
         loop {
             let values = self.attempt(group, by).await?;
@@ -98,7 +98,7 @@ impl Worker for StoreWorker {
                 RetryAction::Wait => self.needs_replay = true,
                 RetryAction::SendScripts | RetryAction::None => {}
             }
-            return Err(errors::store_error(refusal).to_string());
+            return Err(errors::store_error(refusal).into());
         }
     }
 
@@ -143,7 +143,7 @@ impl Worker for StoreWorker {
 }
 
 impl Replay for StoreWorker {
-    async fn marks(&mut self, keys: &[MarkKey]) -> Result<Vec<u64>, String> {
+    async fn marks(&mut self, keys: &[MarkKey]) -> Result<Vec<u64>, WorkerError> {
         let mut reads = Vec::new();
         for (slot, writer) in keys {
             let mut read = cmd("GET");
@@ -157,7 +157,7 @@ impl Replay for StoreWorker {
 
         let values = self.exchange(reads, false).await?;
         let number = |value| {
-            let text = commands::optional(value).map_err(|error| error.to_string())?;
+            let text = commands::optional(value)?;
             Ok(String::from_utf8_lossy(&text.unwrap_or_default())
                 .parse::<u64>()
                 .unwrap_or(0))
@@ -165,10 +165,13 @@ impl Replay for StoreWorker {
         values.into_iter().flatten().map(number).collect()
     }
 
-    async fn repeat(&mut self, group: &[Request]) -> Result<Vec<Result<(), StoreError>>, String> {
+    async fn repeat(
+        &mut self,
+        group: &[Request],
+    ) -> Result<Vec<Result<(), StoreError>>, WorkerError> {
         let values = self.attempt(group, ScriptReference::Text).await?;
         if let Some(refusal) = refusal(&values) {
-            return Err(errors::store_error(refusal).to_string());
+            return Err(errors::store_error(refusal).into());
         }
 
         let outcome = |values| {
@@ -198,7 +201,7 @@ impl StoreWorker {
     }
 
     /// Fails while the master of this worker's slot can lose writes by itself.
-    async fn check_durability(&mut self) -> Result<(), String> {
+    async fn check_durability(&mut self) -> Result<(), WorkerError> {
         let is_checked = self.checked_at.is_some_and(|at| at.elapsed() < PROBE_TIME);
         if is_checked || self.server.config().accept_data_loss {
             return Ok(());
@@ -229,7 +232,7 @@ impl StoreWorker {
         &mut self,
         group: &[Request],
         by: ScriptReference,
-    ) -> Result<Vec<Vec<Value>>, String> {
+    ) -> Result<Vec<Vec<Value>>, WorkerError> {
         let config = self.server.config();
         let commands = group
             .iter()
@@ -247,7 +250,7 @@ impl StoreWorker {
     /// Asks the masters of a cluster for the slots whose recent writes have expired. A
     /// worker can serve several masters, so the answer to another request does not show that
     /// these writes are safe.
-    async fn confirm_expired(&mut self) -> Result<(), String> {
+    async fn confirm_expired(&mut self) -> Result<(), WorkerError> {
         let now = Instant::now();
         if self.server.is_cluster() && now.duration_since(self.confirmed_at) >= CONFIRM_INTERVAL {
             self.probe_slots(self.recent.expired_slots(now)).await?;
@@ -266,7 +269,10 @@ impl StoreWorker {
     }
 
     /// Checks that the master of each slot answers.
-    async fn probe_slots(&mut self, slots: impl IntoIterator<Item = Slot>) -> Result<(), String> {
+    async fn probe_slots(
+        &mut self,
+        slots: impl IntoIterator<Item = Slot>,
+    ) -> Result<(), WorkerError> {
         let probe = |slot| {
             let mut probe = cmd("EXISTS");
             probe.arg(format!("{}:{{{slot}}}:epoch", self.server.config().prefix));
@@ -284,7 +290,7 @@ impl StoreWorker {
         };
 
         self.disconnect();
-        Err(errors::store_error(error).to_string())
+        Err(errors::store_error(error).into())
     }
 
     /// Sends the commands of each request, and returns their results. An error or the timeout
@@ -293,7 +299,7 @@ impl StoreWorker {
         &mut self,
         commands: Vec<(Slot, Vec<Cmd>)>,
         has_writes: bool,
-    ) -> Result<Vec<Vec<Value>>, String> {
+    ) -> Result<Vec<Vec<Value>>, WorkerError> {
         let values = within(
             self.server.config().timeout(),
             self.round_trip(commands, has_writes),
@@ -386,11 +392,10 @@ fn not_connected() -> RedisError {
 async fn within<T>(
     time_max: Duration,
     work: impl Future<Output = RedisResult<T>>,
-) -> Result<T, String> {
+) -> Result<T, WorkerError> {
     time::timeout(time_max, work)
-        .await
-        .map_err(|_| LATE)?
-        .map_err(|error| error.to_string())
+        .await?
+        .map_err(|error| WorkerError::Server(error.to_string()))
 }
 
 /// The first answer after which the group must be repeated.

@@ -23,6 +23,7 @@ use serde::{Deserialize, Serialize};
 
 use super::WorkerPool;
 use super::recent_writes::{AGE_MAX, Acknowledgement, GROUP_MAX, Replay};
+use super::worker_error::WorkerError;
 use crate::{Batch, BatchId, budget, slots};
 
 /// The writer whose mark counts the changes of access in a slot.
@@ -368,7 +369,7 @@ impl AccessChanges {
         &self,
         server: &mut impl Replay,
         own: &BTreeSet<Slot>,
-    ) -> Result<Missing, String> {
+    ) -> Result<Missing, WorkerError> {
         let to_check = |(slot, last): (&Slot, &LastChange)| SlotToCheck {
             is_own: own.contains(slot),
             at: last.at,
@@ -486,7 +487,7 @@ mod tests {
     }
 
     impl Replay for Server {
-        async fn marks(&mut self, keys: &[MarkKey]) -> Result<Vec<u64>, String> {
+        async fn marks(&mut self, keys: &[MarkKey]) -> Result<Vec<u64>, WorkerError> {
             self.marks_read += keys.len();
             Ok(keys
                 .iter()
@@ -497,7 +498,7 @@ mod tests {
         async fn repeat(
             &mut self,
             group: &[Request],
-        ) -> Result<Vec<Result<(), StoreError>>, String> {
+        ) -> Result<Vec<Result<(), StoreError>>, WorkerError> {
             for request in group {
                 let RequestBody::Write(batch, Some(id), _) = &request.body else {
                     panic!("no write")

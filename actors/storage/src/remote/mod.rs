@@ -13,6 +13,7 @@ mod register;
 #[cfg(test)]
 mod tests;
 pub(crate) mod worker;
+pub(crate) mod worker_error;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};

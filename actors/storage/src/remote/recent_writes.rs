@@ -16,6 +16,7 @@ use muster_store::StoreError;
 use parking_lot::Mutex;
 
 use super::access_log::{ACCESS_WRITER, AccessChanges, ChangeId};
+use super::worker_error::WorkerError;
 use super::{Request, RequestBody};
 use crate::{Batch, BatchId, Config, Pending, Risk, RiskKind, budget, slots};
 
@@ -39,17 +40,20 @@ const GROUP_BYTES: usize = 1024 * 1024;
 /// The slot and the writer of a mark.
 pub(crate) type MarkKey = (Slot, u64);
 
-/// A new connection to a server. An error is a text for the log, and ends the connection. The
-/// worker limits the time of its calls.
+/// A new connection to a server. An error ends the connection. The worker limits the time of its
+/// calls.
 pub(crate) trait Replay: Send {
     /// The numbers of these marks, in the same order. A missing mark has 0.
-    fn marks(&mut self, keys: &[MarkKey]) -> impl Future<Output = Result<Vec<u64>, String>> + Send;
+    fn marks(
+        &mut self,
+        keys: &[MarkKey],
+    ) -> impl Future<Output = Result<Vec<u64>, WorkerError>> + Send;
 
     /// Executes these writes, in order within each slot. Returns the outcome of each.
     fn repeat(
         &mut self,
         group: &[Request],
-    ) -> impl Future<Output = Result<Vec<Result<(), StoreError>>, String>> + Send;
+    ) -> impl Future<Output = Result<Vec<Result<(), StoreError>>, WorkerError>> + Send;
 }
 
 /// The recently acknowledged writes, in order. Workers that write to the same
@@ -128,8 +132,8 @@ impl RecentWrites {
     /// batches stay for as long as they can be repeated.
     ///
     /// # Errors
-    /// The server must not be used. The text has the remedy.
-    pub(crate) fn heed(&self, risks: &[Risk]) -> Result<(), String> {
+    /// The server must not be used.
+    pub(crate) fn heed(&self, risks: &[Risk]) -> Result<(), WorkerError> {
         static WARNING: Once = Once::new();
         let find = |kind| risks.iter().find(|risk| risk.kind == kind);
 
@@ -140,7 +144,7 @@ impl RecentWrites {
             });
         }
 
-        find(RiskKind::Volatile).map_or(Ok(()), |risk| Err(risk.to_string()))
+        find(RiskKind::Volatile).map_or(Ok(()), |risk| Err(WorkerError::NotDurable(risk.clone())))
     }
 
     /// How long a batch is kept.
@@ -206,7 +210,7 @@ impl RecentWrites {
         &self,
         server: &mut impl Replay,
         now: Instant,
-    ) -> Result<(), String> {
+    ) -> Result<(), WorkerError> {
         // Changes of access come first. They have one order for all nodes.
         let own = self
             .kept
@@ -283,7 +287,7 @@ impl RecentWrites {
         &self,
         server: &mut impl Replay,
         mut batches: VecDeque<(Acknowledgement, Arc<Batch>)>,
-    ) -> Result<(), String> {
+    ) -> Result<(), WorkerError> {
         if !batches.is_empty() {
             tracing::warn!(
                 writes = batches.len(),
@@ -299,7 +303,9 @@ impl RecentWrites {
             for (acknowledgement, outcome) in sent.into_iter().zip(outcomes) {
                 match outcome {
                     Ok(()) => muster_storage_missing_writes_total("repeated").increment(1),
-                    Err(StoreError::Unavailable(reason)) => return Err(reason),
+                    Err(StoreError::Unavailable(reason)) => {
+                        return Err(WorkerError::Server(reason));
+                    }
                     Err(_) if acknowledgement.mark.1 == ACCESS_WRITER => self.report_loss(1),
                     Err(_) => _ = lost.insert(acknowledgement),
                 }
@@ -396,14 +402,14 @@ mod tests {
     }
 
     impl Replay for Server {
-        async fn marks(&mut self, _: &[MarkKey]) -> Result<Vec<u64>, String> {
+        async fn marks(&mut self, _: &[MarkKey]) -> Result<Vec<u64>, WorkerError> {
             Ok(vec![self.mark])
         }
 
         async fn repeat(
             &mut self,
             group: &[Request],
-        ) -> Result<Vec<Result<(), StoreError>>, String> {
+        ) -> Result<Vec<Result<(), StoreError>>, WorkerError> {
             for request in group {
                 let RequestBody::Write(_, Some(id), _) = &request.body else {
                     panic!("no write")

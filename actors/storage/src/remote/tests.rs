@@ -7,6 +7,7 @@ use parking_lot::Mutex;
 use tokio::time::sleep;
 
 use super::recent_writes::RecentWrites;
+use super::worker_error::WorkerError;
 use super::*;
 use crate::Config;
 use crate::contract::document;
@@ -31,15 +32,15 @@ impl worker::Worker for SlowWorker {
     type Outcome = ();
     const SERVER: &str = "test";
 
-    async fn connect(&mut self) -> Result<(), String> {
+    async fn connect(&mut self) -> Result<(), WorkerError> {
         Ok(())
     }
 
-    async fn probe(&mut self) -> Result<(), String> {
+    async fn probe(&mut self) -> Result<(), WorkerError> {
         Ok(())
     }
 
-    async fn execute(&mut self, group: &[Request]) -> Result<Vec<()>, String> {
+    async fn execute(&mut self, group: &[Request]) -> Result<Vec<()>, WorkerError> {
         let owner = |request: &Request| match &request.body {
             RequestBody::Query(query, _) => format!("query {}", query.key().owner),
             RequestBody::Write(batch, ..) => format!("write {}", batch.writes[0].key().owner),
@@ -49,7 +50,7 @@ impl worker::Worker for SlowWorker {
         let time = self.0.lock().request_time * u32::try_from(group.len()).unwrap();
         sleep(time).await;
         if self.0.lock().fails {
-            Err("told to".to_owned())
+            Err(WorkerError::Server("told to".to_owned()))
         } else {
             Ok(vec![(); group.len()])
         }

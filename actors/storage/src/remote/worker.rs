@@ -13,6 +13,7 @@ use tokio::time::{self, Instant};
 
 use super::queue::{Closed, Queue};
 use super::recent_writes::RecentWrites;
+use super::worker_error::WorkerError;
 use super::{RemoteStore, Request, WorkerHandle, WorkerPool, WorkerState};
 use crate::budget::Budget;
 use crate::group_limit::GroupLimit;
@@ -40,16 +41,16 @@ pub(crate) trait Worker: Send + 'static {
 
     /// Connects if needed, and repeats the recent writes that the server lacks. The next two
     /// methods need its success.
-    fn connect(&mut self) -> impl Future<Output = Result<(), String>> + Send;
+    fn connect(&mut self) -> impl Future<Output = Result<(), WorkerError>> + Send;
 
     /// Checks whether the server is reachable.
-    fn probe(&mut self) -> impl Future<Output = Result<(), String>> + Send;
+    fn probe(&mut self) -> impl Future<Output = Result<(), WorkerError>> + Send;
 
     /// Makes one attempt. The worker limits its time.
     fn execute(
         &mut self,
         group: &[Request],
-    ) -> impl Future<Output = Result<Vec<Self::Outcome>, String>> + Send;
+    ) -> impl Future<Output = Result<Vec<Self::Outcome>, WorkerError>> + Send;
 
     /// The writes that this worker checks on each new connection.
     fn recent_writes(&self) -> Arc<RecentWrites>;
@@ -236,7 +237,7 @@ async fn run<W: Worker>(
             }
             Err(error) => {
                 let is_probe = is_idle && group.is_empty();
-                queue.record_failure(group, error);
+                queue.record_failure(group, error.to_string());
                 if is_probe {
                     queue.report_outage();
                     continue;
