@@ -94,7 +94,8 @@ pub(crate) struct HeldEntries {
 }
 
 impl HeldEntries {
-    /// If the content is such a notice, marks its entries as replays.
+    /// If the content is such a notice, marks its entries as replays. The notice stays JSON,
+    /// because decoding would drop the members that only another version knows.
     pub(crate) fn mark_replay(content: &mut Content) {
         if let Content::Notice { name, notice } = content
             && name.as_str() == Self::NAME

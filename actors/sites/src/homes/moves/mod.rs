@@ -40,6 +40,27 @@ enum MoveCommand {
     Status,
 }
 
+/// Why a move cannot begin. The texts are for administrators.
+#[derive(Debug, thiserror::Error)]
+enum MoveError {
+    #[error("Another move of {0} is in progress. Wait for its end, or cancel it.")]
+    OtherMove(BareJid),
+    #[error("{0} has an administrative role, so it cannot leave a branch. Remove the role first.")]
+    HasRole(BareJid),
+    #[error("This site does not exist, or was removed.")]
+    UnknownSite,
+    #[error("A move needs all sites, and the site {name} cannot be reached now.")]
+    SiteUnreachable { name: String },
+    #[error("A move needs equal versions, and those of the sites {own} and {other} differ.")]
+    VersionsDiffer { own: String, other: String },
+    #[error("This site is still preparing its home registry. Please try again later.")]
+    IncompleteRegistry,
+    #[error(transparent)]
+    Lock(#[from] accounts::AccountError),
+    #[error(transparent)]
+    Home(#[from] HomeError),
+}
+
 /// A command of an administrator for the home of an address. Another site answers with the
 /// home that it knows.
 #[derive(Serialize, Deserialize)]
@@ -68,7 +89,8 @@ impl Request for ControlMove {
 
         match self.command {
             MoveCommand::Start(to) if record.home == me => {
-                found = homes.start_move(from, address, to).await?
+                let begun = homes.start_move(from, address, to).await;
+                found = begun.map_err(|error| error.to_string())?;
             }
             MoveCommand::Cancel if record.home == me => found = homes.stop_move(address).await?,
             _ => {}
@@ -148,7 +170,7 @@ impl Homes {
         from: SiteId,
         address: &BareJid,
         to: SiteId,
-    ) -> Result<StoredHome, String> {
+    ) -> Result<StoredHome, MoveError> {
         let me = self.options.sites.me();
         let until = Instant::now() + PREVIOUS_TIME_MAX;
         let is_at_rest = |found: &StoredHome| {
@@ -164,8 +186,7 @@ impl Homes {
                 .as_ref()
                 .is_some_and(|it| it.to == to && it.step != MoveStep::Cancelling)
         };
-        let other_move =
-            || format!("Another move of {address} is in progress. Wait for its end, or cancel it.");
+        let other_move = || MoveError::OtherMove(address.clone());
 
         let found = loop {
             let found = self.read_home(address).await.map_err(HomeError::from)?;
@@ -180,9 +201,7 @@ impl Homes {
 
         self.check_sites_for_move(to)?;
         if me != SiteId::PRIMARY && self.options.load().has_role(address) {
-            return Err(format!(
-                "{address} has an administrative role, so it cannot leave a branch. Remove the role first."
-            ));
+            return Err(MoveError::HasRole(address.clone()));
         }
 
         let begin = |found: &StoredHome| {
@@ -220,7 +239,7 @@ impl Homes {
             },
         )
         .await;
-        let found = begun.map_err(|error| error.to_string())??;
+        let found = begun??;
 
         let moved = self.accounts.redacted(address);
         let home = self.options.site_name(to);
@@ -235,29 +254,28 @@ impl Homes {
 
     /// Fails unless `to` is another site, all sites are reachable with the same version, and this
     /// site's registry is complete.
-    fn check_sites_for_move(&self, to: SiteId) -> Result<(), String> {
+    fn check_sites_for_move(&self, to: SiteId) -> Result<(), MoveError> {
         let table = self.table_of_sites()?;
         if !table.peers().any(|(id, _)| id == to) {
-            return Err("This site does not exist, or was removed.".into());
+            return Err(MoveError::UnknownSite);
         }
 
         for (id, site) in table.peers() {
-            let name = &site.name;
             match self
                 .links
                 .site_version(id)
                 .filter(|_| !self.options.sites.is_down(id))
             {
                 None => {
-                    return Err(format!(
-                        "A move needs all sites, and the site {name} cannot be reached now."
-                    ));
+                    return Err(MoveError::SiteUnreachable {
+                        name: site.name.clone(),
+                    });
                 }
                 Some(version) if version != self.links.own_version() => {
-                    let own = table.name(table.me);
-                    return Err(format!(
-                        "A move needs equal versions, and those of the sites {own} and {name} differ."
-                    ));
+                    return Err(MoveError::VersionsDiffer {
+                        own: table.name(table.me).to_owned(),
+                        other: site.name.clone(),
+                    });
                 }
                 Some(_) => {}
             }
@@ -266,7 +284,7 @@ impl Homes {
         if self.progress.lock().is_complete(&table) {
             Ok(())
         } else {
-            Err("This site is still preparing its home registry. Please try again later.".into())
+            Err(MoveError::IncompleteRegistry)
         }
     }
 
