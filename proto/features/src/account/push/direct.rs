@@ -6,6 +6,7 @@
 use std::net::{IpAddr, Ipv4Addr};
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
+use jid::BareJid;
 use minidom::Element;
 use muster_proto::form::{Field, FieldKind, Form, FormKind};
 use muster_proto::hooks::Cx;
@@ -14,6 +15,7 @@ use muster_proto::push::{Device, DirectPush, Service, Urgency, provider};
 use muster_proto::stanza::{Condition, StanzaError};
 use serde_json::json;
 
+use super::content::{ContentKind, PushContent};
 use super::{Alert, encrypted};
 
 /// The type of the form in the service discovery of a domain (XEP-0128).
@@ -158,43 +160,77 @@ fn is_endpoint(url: &str, options: &Options) -> bool {
             .all(|byte| byte.is_ascii_graphic() && byte != b'\\')
 }
 
-/// The notification for `messages` new stanzas, without the unread count. Its data has the members
-/// of an encrypted notification.
-pub(super) fn build(
-    cx: &Cx<'_, '_>,
+/// A notification that still lacks the unread count.
+pub(super) struct Draft {
     id: String,
+    account: BareJid,
     device: Device,
-    shown: Option<&Alert>,
-    messages: u32,
-) -> DirectPush {
-    let account = cx.session.address.clone();
-    let content = shown.and_then(|alert| encrypted::content(alert, messages, cx.step.now));
-    let mut data =
-        content.unwrap_or_else(|| json!({ "type": if messages > 0 { "chat" } else { "update" } }));
-    data["account"] = account.as_str().into();
-    let has_content = provider(cx.step.options, account.domain().as_str(), device.service)
-        .is_some_and(|it| it.has_content)
-        && data.to_string().len() <= DATA_BYTES_MAX;
-    if let Some(members) = data.as_object_mut() {
-        members.remove("unread");
-        members.retain(|name, _| {
-            has_content || ["account", "type", "sid", "media"].contains(&name.as_str())
-        });
+    content: PushContent,
+    pub(super) urgency: Urgency,
+    /// See [`DirectPush::is_collapsible`].
+    pub(super) is_collapsible: bool,
+}
+
+impl Draft {
+    /// The notification for `messages` new stanzas.
+    pub(super) fn new(
+        cx: &Cx<'_, '_>,
+        id: String,
+        device: Device,
+        shown: Option<&Alert>,
+        messages: u32,
+    ) -> Self {
+        let account = cx.session.address.clone();
+        let mut content = shown
+            .and_then(|alert| encrypted::content(alert, messages, cx.step.now))
+            .unwrap_or_else(|| PushContent {
+                kind: if messages > 0 {
+                    ContentKind::Chat
+                } else {
+                    ContentKind::Update
+                },
+                ..PushContent::default()
+            });
+        content.account = Some(account.clone());
+
+        let has_content = provider(cx.step.options, account.domain().as_str(), device.service)
+            .is_some_and(|it| it.has_content)
+            && content.to_json().to_string().len() <= DATA_BYTES_MAX;
+        if !has_content {
+            content.conceal();
+        }
+        content.missed_call = shown
+            .and_then(|alert| alert.missed_call(cx.step.now))
+            .map(str::to_owned);
+
+        let urgency = match messages {
+            0 => Urgency::Background,
+            _ if content.kind == ContentKind::Call => Urgency::Call,
+            _ => Urgency::Alert,
+        };
+        Self {
+            id,
+            account,
+            device,
+            content,
+            urgency,
+            is_collapsible: false,
+        }
     }
-    if let Some(call) = shown.and_then(|alert| alert.missed_call(cx.step.now)) {
-        data["missed_call"] = call.into();
-    }
-    let urgency = match messages {
-        0 => Urgency::Background,
-        _ if data["type"] == "call" => Urgency::Call,
-        _ => Urgency::Alert,
-    };
-    DirectPush {
-        id,
-        account,
-        device,
-        urgency,
-        is_collapsible: false,
-        data,
+
+    /// The notification with the number of all unread messages, if that is known.
+    pub(super) fn finish(self, unread: Option<u32>) -> DirectPush {
+        DirectPush {
+            id: self.id,
+            account: self.account,
+            device: self.device,
+            urgency: self.urgency,
+            is_collapsible: self.is_collapsible,
+            data: PushContent {
+                unread,
+                ..self.content
+            }
+            .to_json(),
+        }
     }
 }

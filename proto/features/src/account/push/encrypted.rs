@@ -15,8 +15,8 @@ use muster_proto::stanza::{Condition, Facts, Kind, MessageType, Stanza, StanzaEr
 use muster_proto::xml::{Build, el};
 use ring::aead::{AES_128_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
 
+use super::content::{ContentKind, PushContent};
 use super::{Alert, AlertKind, ID_BYTES_MAX, filters};
 
 pub(super) const ENCRYPT: &str = "tigase:push:encrypt:0";
@@ -190,32 +190,38 @@ pub(super) fn next_shown(shown: Option<Alert>, new: &Alert, now: ClusterTime) ->
     Some(shown)
 }
 
-/// The JSON that the app reads.
-pub(super) fn content(alert: &Alert, unread: u32, now: ClusterTime) -> Option<Value> {
+/// The content that shows an alert. `None`: the alert has no sender or no preview.
+pub(super) fn content(alert: &Alert, unread: u32, now: ClusterTime) -> Option<PushContent> {
     let from = alert.from.as_ref()?;
     let preview = alert.preview.as_ref()?;
     if let Some(Call { id, media, .. }) = alert.ringing_call(now) {
-        return Some(
-            json!({ "unread": unread, "sender": from, "type": "call", "sid": id, "media": media }),
-        );
+        return Some(PushContent {
+            kind: ContentKind::Call,
+            unread: Some(unread),
+            sender: Some(from.as_str().to_owned()),
+            sid: Some(id.clone()),
+            media: Some(media.clone()),
+            ..PushContent::default()
+        });
     }
+
     let kind = match alert.kind {
-        AlertKind::ContactRequest => "subscribe",
-        _ if preview.is_groupchat => "groupchat",
-        _ => "chat",
+        AlertKind::ContactRequest => ContentKind::Subscribe,
+        _ if preview.is_groupchat => ContentKind::Groupchat,
+        _ => ContentKind::Chat,
     };
-    let mut content = json!({ "unread": unread, "sender": from.as_bare_str(), "type": kind });
-    if let Some(text) = preview
-        .text
-        .as_deref()
-        .or(alert.is_call().then_some("Call"))
-    {
-        content["message"] = text.into();
-    }
-    if let Some(nick) = from.resource().filter(|_| preview.is_groupchat) {
-        content["nickname"] = nick.as_str().into();
-    }
-    Some(content)
+    let text = preview.text.as_deref();
+    let nickname = from.resource().filter(|_| preview.is_groupchat);
+    Some(PushContent {
+        kind,
+        unread: Some(unread),
+        sender: Some(from.as_bare_str().to_owned()),
+        nickname: nickname.map(|it| it.as_str().to_owned()),
+        message: text
+            .or(alert.is_call().then_some("Call"))
+            .map(str::to_owned),
+        ..PushContent::default()
+    })
 }
 
 impl Encryption {
@@ -254,10 +260,8 @@ impl Encryption {
         now: ClusterTime,
         random: u64,
     ) -> Option<Element> {
-        let (iv, encrypted) = self.encrypt(
-            content(alert, unread, now)?.to_string().into_bytes(),
-            random,
-        )?;
+        let json = content(alert, unread, now)?.to_json().to_string();
+        let (iv, encrypted) = self.encrypt(json.into_bytes(), random)?;
         let text =
             Some(STANDARD.encode(encrypted)).filter(|text| text.len() <= self.content_bytes_max)?;
         let element = el("encrypted", ENCRYPT).with("iv", STANDARD.encode(iv));

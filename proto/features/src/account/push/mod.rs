@@ -6,6 +6,7 @@
 //! an inactive client is notified at once. Any other device is notified unless it confirms the
 //! stanza in time. Programs get the event `push_needed` by the same rule.
 
+mod content;
 mod direct;
 mod encrypted;
 mod filters;

@@ -14,7 +14,7 @@ use muster_proto::hooks::{Cx, State, Verdict};
 use muster_proto::machine::{Ask, ClusterTime};
 use muster_proto::ns;
 use muster_proto::options::Options;
-use muster_proto::push::{DirectPush, PushError, PushFailure, PushOutcome, PushReport, Urgency};
+use muster_proto::push::{PushError, PushFailure, PushOutcome, PushReport, Urgency};
 use muster_proto::session::Session;
 use muster_proto::session::strangers::Relation;
 use muster_proto::stanza::{Condition, IqType, Kind, Stanza};
@@ -496,7 +496,7 @@ fn publish(cx: &mut Cx<'_, '_>, target: &Registration, notification: Notificatio
             .shown
             .as_ref()
             .filter(|alert| !alert.is_blocked(cx.session));
-        let mut push = direct::build(cx, id, device.clone(), shown, notification.messages);
+        let mut push = direct::Draft::new(cx, id, device.clone(), shown, notification.messages);
         if push.urgency == Urgency::Call {
             notification.stage = Stage::Ringing;
         } else {
@@ -532,13 +532,11 @@ fn publish(cx: &mut Cx<'_, '_>, target: &Registration, notification: Notificatio
 
 /// Gives a notification to the node, with the number of all unread messages. A call does not
 /// wait for that number.
-fn send_directly(cx: &mut Cx<'_, '_>, registration: u64, mut push: DirectPush) {
-    let is_call = push.urgency == Urgency::Call;
+fn send_directly(cx: &mut Cx<'_, '_>, registration: u64, draft: direct::Draft) {
+    let is_call = draft.urgency == Urgency::Call;
     let send = move |cx: &mut Cx<'_, '_>, unread: Option<u32>| {
-        if let Some(unread) = unread {
-            push.data["unread"] = unread.into();
-        }
         if find(cx.session, registration).is_some() {
+            let push = draft.finish(unread);
             cx.step
                 .ask(|to| Ask::Push(Box::new(push), to), |_, (), _| {});
         }
