@@ -53,11 +53,10 @@ pub struct Lifecycle {
     /// One bit for each [`Stage`] that the node has entered. The last stage alone would not
     /// suffice, because a node can skip the stages of a drain.
     stages: AtomicU16,
-    /// Whether the node has been able to serve connections, at least once in this incarnation.
-    pub(crate) started: AtomicBool,
-    /// Whether all slots have arrived and all nodes had their replicas, at least
-    /// once since the start.
-    pub(crate) settled: AtomicBool,
+    has_started: AtomicBool,
+    /// This is no stage after `has_started`: either can come first, and only this one survives
+    /// a rejoin.
+    has_settled: AtomicBool,
     /// Has one further reference for each connection without a socket.
     connection_guards: Arc<()>,
     /// The state of a stop that stores the entities, and of the start that restores them.
@@ -67,6 +66,32 @@ pub struct Lifecycle {
 }
 
 impl Lifecycle {
+    /// Whether the node has been able to serve connections, at least once in this incarnation.
+    pub(crate) fn has_started(&self) -> bool {
+        self.has_started.load(Ordering::Relaxed)
+    }
+
+    /// The node can serve connections now.
+    pub(crate) fn note_started(&self) {
+        self.has_started.store(true, Ordering::Relaxed);
+    }
+
+    /// The node was removed from the view, so its next incarnation must start again.
+    pub(crate) fn note_removed(&self) {
+        self.has_started.store(false, Ordering::Relaxed);
+    }
+
+    /// Whether all slots have arrived and all nodes had their replicas, at least once since the
+    /// start of the process.
+    pub(crate) fn has_settled(&self) -> bool {
+        self.has_settled.load(Ordering::Relaxed)
+    }
+
+    /// The node needs to wait no longer for its slots and for replicas.
+    pub(crate) fn note_settled(&self) {
+        self.has_settled.store(true, Ordering::Relaxed);
+    }
+
     /// Enters a stage. Returns whether that has changed the state.
     ///
     /// Only a draining node enters [`Stage::Closing`], so a cancelled drain closes no port.

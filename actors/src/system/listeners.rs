@@ -29,10 +29,10 @@ impl System {
                 .member_of(self.cluster.incarnation())
                 .is_some_and(Member::is_active)
         };
-        // `started` stays set until this node is removed from the view, so a short loss of the
+        // The node counts as started until it is removed from the view, so a short loss of the
         // lease does not close the ports.
         if self.cluster.is_ready() && is_active() {
-            lifecycle.started.store(true, Ordering::Relaxed);
+            lifecycle.note_started();
         }
 
         // Dialback needs incoming connections while this node still opens outgoing ones
@@ -48,7 +48,7 @@ impl System {
             Some(Fitness::Slow | Fitness::Stalled | Fitness::NoStore)
         );
 
-        lifecycle.started.load(Ordering::Relaxed)
+        lifecycle.has_started()
             && !lifecycle.has_reached(refuses_from)
             && !is_impaired
             && *self.cluster.liveness().borrow() == Liveness::Member

@@ -572,14 +572,11 @@ impl System {
 
         // Only the start waits for slots and replicas. Later handovers do not
         // make the node unready.
-        if !self.context.lifecycle.settled.load(Ordering::Relaxed) {
+        if !self.context.lifecycle.has_settled() {
             if !self.has_finished_start() {
                 return Err("starting: receiving slots and building replicas");
             }
-            self.context
-                .lifecycle
-                .settled
-                .store(true, Ordering::Relaxed);
+            self.context.lifecycle.note_settled();
         }
 
         if !self.takes_connections(Profile::Client) || self.lagging_listeners() > 0 {
@@ -754,7 +751,7 @@ impl System {
         context
             .handover()
             .apply_table(self.cluster.table(), NodeContext::handle_message);
-        context.lifecycle.started.store(false, Ordering::Relaxed);
+        context.lifecycle.note_removed();
         // A node that is removed during its drain can take the last copies of entities with it.
         // `stop` reports that as an error.
         if context.lifecycle.has_reached(Stage::Leaving) && self.may_have_last_copies() {
