@@ -48,7 +48,7 @@ pub(super) struct Login {
     session_request: Option<Box<SessionRequest>>,
     /// The last connection that had the requested session.
     holder: Option<SocketId>,
-    /// Set while the stream is relayed. Such a connection never gets a session here.
+    /// Set while the stream is relayed. If the login fails at the home, the next one can be local.
     pub(super) home: Option<Box<HomeConnection>>,
 }
 
