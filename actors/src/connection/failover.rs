@@ -45,6 +45,10 @@ impl Failover {
     }
 }
 
+/// The number of failovers of its slot that a socket has handled or skipped, modulo 256.
+#[derive(Default)]
+pub(super) struct HandledFailovers(u8);
+
 impl Socket {
     /// The slot of the connection's entity, once the peer has authenticated.
     fn slot(&self) -> Option<Slot> {
@@ -70,7 +74,7 @@ impl Socket {
 
         // A failover that is still running does not count as handled, so this
         // socket follows it too.
-        self.failovers = last.count(slot).wrapping_sub(is_running.into());
+        self.failovers.0 = last.count(slot).wrapping_sub(is_running.into());
     }
 
     /// Repeats the events now if a failover holds them back. A socket that closes cannot wait.
@@ -80,7 +84,8 @@ impl Socket {
         let count = SocketRegistry::of(&self.context)
             .last_failover(self.id.number)
             .count(slot);
-        if std::mem::replace(&mut self.failovers, count) != count && self.attachment.has_session() {
+        if std::mem::replace(&mut self.failovers.0, count) != count && self.attachment.has_session()
+        {
             self.resend_kept();
         }
     }
@@ -92,7 +97,7 @@ impl Socket {
         if last.counts.is_empty()
             || self
                 .slot()
-                .is_none_or(|slot| last.count(slot) == self.failovers)
+                .is_none_or(|slot| last.count(slot) == self.failovers.0)
         {
             send();
         }
@@ -100,10 +105,10 @@ impl Socket {
 
     /// Continues with the new owner, if the failover is the next one of this socket's slot.
     pub(super) fn handle_failover(&mut self, failover: &Failover, ctx: &mut Context<Self>) {
-        let next = self.failovers.wrapping_add(1);
+        let next = self.failovers.0.wrapping_add(1);
         if self.slot().is_some_and(|slot| failover.count(slot) == next) {
             reached!("socket-fails-over");
-            self.failovers = next;
+            self.failovers.0 = next;
             // This repeats the unconfirmed events, or the request for a session if that
             // has no answer yet.
             self.owner_lost(ctx);

@@ -109,8 +109,7 @@ pub struct Socket {
     attachment: Attachment,
     /// The partition of the external domain that has this connection; 0 for a client.
     partition: u8,
-    /// The number of failovers of its slot that the socket has handled or skipped, modulo 256.
-    failovers: u8,
+    failovers: failover::HandledFailovers,
     /// Data that waits because the client reads slowly.
     backlog: Option<Box<Backlog>>,
     /// Set while a large unfinished stanza counts for the quota of its domain.
@@ -118,13 +117,10 @@ pub struct Socket {
     events: UnackedEvents,
     /// Set while a failover could repeat stanzas that were written without stream management.
     written: Option<Box<written_keys::WrittenKeys>>,
-    /// A gap in the messages of the session was noticed, and a repetition was requested.
-    is_resend_requested: bool,
+    gap: session_messages::Gap,
     ack_requests: ack_requests::AckRequests,
-    /// The peer has sent data since the last idle check.
-    has_received: bool,
-    /// A planned close has begun, or waits for the login.
-    is_close_planned: bool,
+    activity: timeouts::Activity,
+    close_plan: planned_close::ClosePlan,
     gate: ReadGate,
     read_rate: ReadRate,
     /// Set until the connection has a session.
@@ -188,15 +184,15 @@ impl Socket {
             unsent: WriteBuffer::default(),
             attachment: Attachment::Detached,
             partition: 0,
-            failovers: 0,
+            failovers: failover::HandledFailovers::default(),
             backlog: None,
             memory: None,
             events: UnackedEvents::default(),
             written: None,
-            is_resend_requested: false,
+            gap: session_messages::Gap::default(),
             ack_requests: ack_requests::AckRequests::default(),
-            has_received: false,
-            is_close_planned: false,
+            activity: timeouts::Activity::default(),
+            close_plan: planned_close::ClosePlan::default(),
             gate: ReadGate::default(),
             read_rate: ReadRate::default(),
             login: None,
@@ -299,7 +295,7 @@ impl Socket {
         let time_before = self.admission.login.is_some().then(clock::now);
         self.drive(cx, ctx);
         // A planned close waits for acknowledgements, so it checks its progress after each poll.
-        if self.is_close_planned && self.state == State::Open && self.stream.is_closing() {
+        if self.close_plan.has_begun() && self.state == State::Open && self.stream.is_closing() {
             self.continue_close(ctx);
         }
 
@@ -557,7 +553,7 @@ impl Handler<Envelope<SocketCall>> for Socket {
             // `is_silent` asks whether nothing has arrived since the last check. The stream then
             // pings a client, and ends after a second silent period. It can also begin a planned
             // close of a server's stream, whose timers `watch_close` starts.
-            SocketCall::CheckIdle if !self.is_close_planned && self.is_silent() => {
+            SocketCall::CheckIdle if !self.close_plan.has_begun() && self.is_silent() => {
                 self.feed(Input::Timeout(Timeout::Idle), ctx);
                 self.watch_close(ctx);
                 self.wake();

@@ -44,10 +44,23 @@ const PLAIN_SILENCE_MAX: Duration = Duration::from_secs(3);
 /// The time for which the socket reads from a plain client after the closing tag.
 const PLAIN_END_TIME_MAX: Duration = Duration::from_secs(15);
 
+/// The planned close of one socket. Nothing cancels it.
+#[derive(Default)]
+pub(super) struct ClosePlan {
+    has_begun: bool,
+}
+
+impl ClosePlan {
+    /// Whether the close has begun. It can still wait for the login.
+    pub(super) fn has_begun(&self) -> bool {
+        self.has_begun
+    }
+}
+
 impl Socket {
     /// Begins a planned close, unless one has begun.
     pub(super) fn close(&mut self, why: StreamError, ctx: &mut Context<Self>) {
-        if !std::mem::replace(&mut self.is_close_planned, true) {
+        if !std::mem::replace(&mut self.close_plan.has_begun, true) {
             let is_server = self.listener.profile == Profile::Server;
             let wait_max = if is_server {
                 SERVER_LOGIN_WAIT_MAX
@@ -175,7 +188,7 @@ impl Socket {
     /// It does nothing unless a planned close is in progress.
     pub(super) fn watch_close(&mut self, ctx: &mut Context<Self>) {
         if self.stream.is_closing() {
-            self.is_close_planned = true;
+            self.close_plan.has_begun = true;
             Self::check_close_later(CHECKS_MAX, ctx);
         }
     }

@@ -63,7 +63,7 @@ impl Socket {
 
         let mut has_parsed = self.io.is_closed_by_peer() && self.parse_last_messages(ctx);
         while self.stream.has_unparsed() && self.may_take_input(cx, ctx) {
-            self.has_received = true;
+            self.activity.note_input();
             has_parsed = true;
             // Without new bytes, the stream parses the next batch of its unparsed input.
             self.parse(&[], ctx);
@@ -95,7 +95,8 @@ impl Socket {
             return false;
         }
 
-        if self.is_close_planned && (self.stream.is_closing() || self.is_reading_plain_end()) {
+        if self.close_plan.has_begun() && (self.stream.is_closing() || self.is_reading_plain_end())
+        {
             // A managed client repeats its unread stanzas. Those of other peers could be lost, so
             // no rate limit delays them.
             self.gate.resume();
@@ -240,7 +241,7 @@ impl Socket {
     /// Passes the bytes of one read to the stream. The home applies the rate limit
     /// to a relayed stream.
     pub(super) fn on_bytes(&mut self, bytes: &[u8], ctx: &mut Context<Self>) {
-        self.has_received = true;
+        self.activity.note_input();
         // While this thread is busy reading, outgoing acknowledgements wait
         // briefly for other output.
         ack_coalescing::note_read();

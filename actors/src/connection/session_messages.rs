@@ -23,6 +23,24 @@ use crate::federation::peer_metrics::ConnectionMetrics;
 use crate::overload::read_gate::WaitReason;
 use crate::runtime::sabotage;
 
+/// A gap in the numbered stanzas from the session.
+#[derive(Default)]
+pub(super) struct Gap {
+    is_open: bool,
+}
+
+impl Gap {
+    /// A stanza is missing. Returns whether the gap is new.
+    fn open(&mut self) -> bool {
+        !std::mem::replace(&mut self.is_open, true)
+    }
+
+    /// The next stanza in order has arrived.
+    fn close(&mut self) {
+        self.is_open = false;
+    }
+}
+
 impl Socket {
     /// Ends the login of a connection that has got its session. The connection stops counting for
     /// the limit of its IP address, leaves the admission queue, and stops its login timer. `how` is
@@ -70,7 +88,7 @@ impl Socket {
             .write_counted(number, stanza, self.unsent.buffer())
         {
             WriteOutcome::Written => {
-                self.is_resend_requested = false;
+                self.gap.close();
                 if let Some(measured) = &self.peer_metrics {
                     measured.sent();
                 }
@@ -78,7 +96,7 @@ impl Socket {
             // The stanza exceeds a limit of the other server or the component, and counts as
             // written. The error goes to the session as if the peer had sent it.
             WriteOutcome::Refused(error) => {
-                self.is_resend_requested = false;
+                self.gap.close();
                 crate::runtime::metrics::muster_stanzas_over_limit_total("out").increment(1);
                 tracing::debug!(peer = %self.peer(), trace = stanza.trace.0, "a stanza over a limit of the peer was not sent");
                 if let Some(error) = error {
@@ -88,10 +106,8 @@ impl Socket {
             WriteOutcome::Duplicate => return,
             // An earlier stanza is missing. `reattach` asks the session, only once, to send
             // everything after the last written stanza. That includes this one.
-            WriteOutcome::OutOfOrder if std::mem::replace(&mut self.is_resend_requested, true) => {
-                return;
-            }
-            WriteOutcome::OutOfOrder => return self.reattach(),
+            WriteOutcome::OutOfOrder if self.gap.open() => return self.reattach(),
+            WriteOutcome::OutOfOrder => return,
         }
 
         self.request_ack_for(stanza, ctx);

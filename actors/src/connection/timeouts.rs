@@ -15,6 +15,18 @@ const TARGET_TLS_TIME_MAX: Duration = Duration::from_secs(4);
 /// The same for the whole negotiation, which can include dialback.
 const TARGET_LOGIN_TIME_MAX: Duration = Duration::from_secs(12);
 
+/// Whether the peer has sent data since the last idle check.
+#[derive(Default)]
+pub(super) struct Activity {
+    has_received: bool,
+}
+
+impl Activity {
+    pub(super) fn note_input(&mut self) {
+        self.has_received = true;
+    }
+}
+
 impl Socket {
     /// Closes the connection to a silent server early enough to try the next target of its domain
     /// (RFC 6120 §3.2.1). Both timers do nothing once the connection has its session, or if the
@@ -44,7 +56,7 @@ impl Socket {
     pub(super) fn is_silent(&mut self) -> bool {
         // A closed gate means that this server has paused the reads, or delays them under overload.
         let is_read = !self.events.is_window_full() && !self.gate.is_closed();
-        let has_received = std::mem::take(&mut self.has_received);
+        let has_received = std::mem::take(&mut self.activity.has_received);
         !has_received && !self.has_unread() && is_read
     }
 
