@@ -118,11 +118,11 @@ pub struct Session {
     /// Messages that wait in the store.
     pub offline: Offline,
     /// The greatest number given to a session so far.
-    pub sid_last: SessionId,
+    sid_last: SessionId,
     /// Managed sessions that have expired recently.
-    pub expired: ExpiredResources,
+    expired: ExpiredResources,
     /// The last number given to a message with copies in the queues of several clients.
-    pub last_shared_number: u64,
+    last_shared_number: u64,
     /// The id of the newest message in the account's archive (XEP-0313).
     pub last_archive_id: u64,
     /// The state of features for the account.
@@ -130,7 +130,7 @@ pub struct Session {
     /// See [`crate::next`].
     #[cfg(feature = "next-version")]
     #[serde(default, with = "crate::wire::Since::<{ crate::wire::NEXT }>")]
-    pub steps: u64,
+    pub(crate) steps: u64,
     /// Operations in progress. They are not state, so they are not replicated.
     #[serde(skip)]
     pub(crate) transient: TransientState,
