@@ -19,7 +19,7 @@ pub(super) fn check_quarantine(
     input: Input,
     mut delivery: DeliveryContext,
 ) -> Option<(Input, DeliveryContext)> {
-    if !context.quarantine.is_active() {
+    if !context.quarantine.is_recording() {
         return Some((input, delivery));
     }
 
@@ -40,7 +40,7 @@ pub(super) fn check_quarantine(
 
 /// The fingerprint of a pending effect. `place` is the number of its step in the tracker, and
 /// its index in that step.
-/// `None`: the quarantine is not active.
+/// `None`: the quarantine is not recording.
 pub(super) fn effect_fingerprint(
     context: &Arc<NodeContext>,
     address: &BareJid,

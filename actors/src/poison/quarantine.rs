@@ -1,10 +1,10 @@
 //! Finds the inputs that were being handled at several deaths. Nodes share their crash logs
 //! through the store.
 //!
-//! A *death* is the end of any node without a drain. It makes the quarantine *active* for a while:
-//! each thread then records the [fingerprint](crate::poison::Fingerprint) of the input that it is
-//! handling. A *crash* lists the fingerprints that a process had recorded when it failed or hung.
-//! An input that two recent crashes list is refused as poison.
+//! A *death* is the end of any node without a drain. For a while after it, the quarantine is
+//! *recording*: each thread records the [fingerprint](crate::poison::Fingerprint) of the input that
+//! it is handling. A *crash* lists the fingerprints that a process had recorded when it failed or
+//! hung. An input that two recent crashes list is refused as poison.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::path::Path;
@@ -53,8 +53,8 @@ const STORE_TIME_MAX: Duration = Duration::from_secs(2);
 /// The inputs that this node refuses. Without a recent death, an input costs one atomic load.
 #[derive(Default)]
 pub struct Quarantine {
-    is_active: AtomicBool,
-    activated: Notify,
+    is_recording: AtomicBool,
+    recording_began: Notify,
     log: OnceLock<CrashLog>,
     refused: ArcSwap<HashSet<Fingerprint>>,
     deaths: Mutex<CrashHistory>,
@@ -165,29 +165,29 @@ impl Quarantine {
         };
         deaths.recording_until = at.after(recording_time);
 
-        self.is_active.store(true, Ordering::Relaxed);
-        self.activated.notify_one();
+        self.is_recording.store(true, Ordering::Relaxed);
+        self.recording_began.notify_one();
     }
 
     /// Saves the recorded inputs after each death. The future never completes.
     pub async fn save_inputs(&self) {
         loop {
-            while let Some(log) = self.log.get().filter(|_| self.is_active()) {
+            while let Some(log) = self.log.get().filter(|_| self.is_recording()) {
                 sleep(SAVE_INTERVAL).await;
                 log.save();
             }
-            self.activated.notified().await;
+            self.recording_began.notified().await;
         }
     }
 
     /// Whether inputs need fingerprints now.
-    pub fn is_active(&self) -> bool {
-        self.is_active.load(Ordering::Relaxed)
+    pub fn is_recording(&self) -> bool {
+        self.is_recording.load(Ordering::Relaxed)
     }
 
     /// Computes a fingerprint if inputs need them now.
     pub fn fingerprint(&self, compute: impl FnOnce() -> Fingerprint) -> Option<Fingerprint> {
-        self.is_active().then(compute)
+        self.is_recording().then(compute)
     }
 
     /// Whether the input must be refused.
@@ -204,7 +204,7 @@ impl Quarantine {
 
     /// Exchanges crashes with the store, and decides which inputs are refused. The node's own
     /// crashes count without the store, too. A task calls this after each view, and periodically
-    /// while the quarantine is active.
+    /// while the quarantine is recording.
     ///
     /// # Errors
     /// The store has failed or has not answered, so the crashes of other nodes can be missing.
@@ -232,7 +232,7 @@ impl Quarantine {
 
         // `is_pending`: the deadline is in the future, and not so far that it must come
         // from a wrong clock.
-        self.is_active.store(
+        self.is_recording.store(
             deaths.recording_until.is_pending(now, RETENTION) || !counts.is_empty(),
             Ordering::Relaxed,
         );

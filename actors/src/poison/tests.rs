@@ -158,7 +158,7 @@ async fn an_input_is_in_quarantine_after_two_crashes_on_any_nodes_until_they_exp
     let storage = Memory::default();
     let folders = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let first = crash(folders[0].path(), &storage).await;
-    assert!(first.is_active() && !first.contains(fingerprint("poison")));
+    assert!(first.is_recording() && !first.contains(fingerprint("poison")));
     crash(folders[1].path(), &storage).await;
     first.refresh(&storage, now()).await.unwrap();
     assert!(first.contains(fingerprint("poison")) && !first.contains(fingerprint("honest")));
@@ -166,7 +166,7 @@ async fn an_input_is_in_quarantine_after_two_crashes_on_any_nodes_until_they_exp
         .refresh(&storage, now().after(RETENTION))
         .await
         .unwrap();
-    assert!(!first.is_active() && !first.contains(fingerprint("poison")));
+    assert!(!first.is_recording() && !first.contains(fingerprint("poison")));
 }
 
 #[tokio::test]
@@ -188,9 +188,9 @@ async fn inputs_are_recorded_after_a_death_but_not_after_a_planned_stop() {
     let quarantine = start(directory.path(), &storage).await;
     let table = |state| testing::table(1, &[("other", 8, state)]);
     quarantine.note_table(&table(State::Draining), &table(State::Down));
-    assert!(!quarantine.is_active());
+    assert!(!quarantine.is_recording());
     quarantine.note_table(&table(State::Up), &table(State::Down));
-    assert!(quarantine.is_active());
+    assert!(quarantine.is_recording());
 }
 
 fn overflow_stack(depth: u64) -> u64 {

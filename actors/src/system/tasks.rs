@@ -97,9 +97,8 @@ impl System {
 /// Starts the two tasks of the quarantine, once at the start of the node. The quarantine refuses
 /// inputs that were being handled when two processes crashed: see `crate::poison`.
 pub(super) fn follow_quarantine(context: &Arc<NodeContext>) {
-    // After a node has died, the quarantine is active: each thread records the input that
-    // it is handling. This task saves these records to a file, which the next process
-    // reads after a crash.
+    // After a node has died, each thread records the input that it is handling. This task saves
+    // these records to a file, which the next process reads after a crash.
     let node = context.clone();
     context.tasks.serve("quarantine", async move || {
         node.quarantine.save_inputs().await
@@ -115,7 +114,7 @@ pub(super) fn follow_quarantine(context: &Arc<NodeContext>) {
         async move || {
             // A restarted node changes the view after it has published its crash.
             let current = node.membership.epoch();
-            if (current != epoch || node.quarantine.is_active())
+            if (current != epoch || node.quarantine.is_recording())
                 && let Err(error) = node
                     .quarantine
                     .refresh(&*node.storage, crate::runtime::clock::now())
