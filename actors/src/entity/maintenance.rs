@@ -30,7 +30,8 @@ use crate::runtime::sabotage;
 use crate::state::maintenance::MaintenanceRequest;
 use crate::storage::Retry;
 
-/// The pause before a stanza that could not be stored is routed again.
+/// The pause before a stanza that could not be stored is routed again. It is no `Backoff`,
+/// because the entity can end after each attempt, and so cannot count the failures.
 const FAILURE_PAUSE: Duration = Duration::from_secs(1);
 
 /// The outcome of an input in a maintenance.
