@@ -1,5 +1,4 @@
-//! Names of nodes. A [`NodeId`] stays the same over restarts; an [`Incarnation`] identifies one
-//! run of the process.
+//! Names of nodes. A [`NodeId`] stays the same for each [`Incarnation`] of its node.
 
 use std::fmt;
 use std::str::FromStr;

@@ -1,7 +1,7 @@
 //! The changes that led to a view. New views can follow each other faster than a node reads them,
 //! and each handover is defined by two consecutive views. Therefore a view carries the last
-//! changes, and a node that missed some views applies each of them in order. An active member that
-//! has missed more [resigns](crate::Cluster::resign).
+//! changes, and a node that missed some views applies each of them in order. An
+//! [active](Member::is_active) member that has missed more [resigns](crate::Cluster::resign).
 //!
 //! The *trail* is that list of changes, newest first. `Membership` also uses it to detect and
 //! repair a store that has lost recent views, as after a failover of the database.

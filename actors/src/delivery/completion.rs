@@ -1,4 +1,4 @@
-//! Tracks whether everything that an input caused is safe. A [`Completion`] is open until then.
+//! Tracks whether everything that an input caused is safe, with a [`Completion`].
 //!
 //! Responsibility passes with a commit. A step that changes nothing passes its completion on with
 //! its effects. A step that changes its machine settles the completion after the backup has the
@@ -318,8 +318,11 @@ impl DeliveryContext {
     }
 }
 
-/// Open until it is settled. If it is dropped without that, nobody is informed, and the sender
-/// repeats its message to the next owner.
+/// Accompanies the work that an input causes. A completion and its input are *open* until all that
+/// work is safe, and the completion is settled.
+///
+/// If an open completion is dropped, nobody is informed, and the sender repeats its message to the
+/// next owner.
 #[derive(Debug, Default)]
 pub struct Completion(Option<Arc<CompletionState>>);
 

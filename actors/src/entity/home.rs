@@ -1,7 +1,7 @@
 //! Loads an entity. At a site, an account or a room is loaded only if the stored record names
 //! this site as its home.
 //!
-//! A room without a record asks its *registrar*, the site that decides which site gets the name.
+//! A room without a record asks its [registrar](muster_proto::site::SiteTable::registrar).
 //! Its inputs wait in order meanwhile. So every room in memory has its name.
 //!
 //! The registry keeps a [sleeping account](muster_proto::session::sleeping) as compressed data.

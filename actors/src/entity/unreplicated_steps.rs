@@ -5,11 +5,10 @@
 //! gets the input of a step without changes only later, from its sender. So an archived message
 //! would overtake an earlier chat state, or a room's message an earlier private one.
 //!
-//! The owner therefore remembers the stanzas of such a step until its input is safe. If a
-//! replicated step sends a stanza meanwhile, they become pending effects before it. They keep the
-//! key of their input, so their receivers drop the sender's repetition.
-//!
-//! An input is *open* until all its effects are safe.
+//! The owner therefore remembers the stanzas of such a step while its input is
+//! [open](crate::delivery::completion::Completion). If a replicated step sends a stanza meanwhile,
+//! they become pending effects before it. They keep the key of their input, so their receivers drop
+//! the sender's repetition.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

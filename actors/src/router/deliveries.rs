@@ -1,10 +1,10 @@
 //! Messages to the owners on other nodes. Each message has a number on its link and is kept until
 //! the other node confirms it. When a node dies, its unconfirmed messages go to the new owners.
 //!
-//! Such a message is a *delivery*. Its receiver keeps it *open* until its work is safe, and then
-//! confirms it. The confirmation settles the sender's completion. The idempotency key of a delivery
-//! lets the entity recognise a repetition. A delivery also has a [first
-//! epoch](crate::delivery::completion::DeliveryContext::first_epoch).
+//! Such a message is a *delivery*. Its receiver confirms it when it is no longer
+//! [open](crate::delivery::completion::Completion). The confirmation settles the sender's
+//! completion. The idempotency key of a delivery lets the entity recognise a repetition. A delivery
+//! also has a [first epoch](crate::delivery::completion::DeliveryContext::first_epoch).
 //!
 //! `RoutedMessage::must_be_delivered` is false only for single stanzas whose senders can repeat
 //! them after an error: IQ requests, and chat or normal messages other than archive results. A full

@@ -1,5 +1,5 @@
-//! Claims of names, the grants of a registrar, and the check that precedes the loading of an
-//! account or a room.
+//! Claims of names, the grants of a [registrar](muster_proto::site::SiteTable::registrar), and the
+//! check that precedes the loading of an account or a room.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

@@ -2,7 +2,7 @@
 //! the stored cursor.
 //!
 //! An inbox runs on the node that has accepted the connection. It first ends older inboxes of its
-//! partition on all active members.
+//! partition on all [active](muster_cluster::Member::is_active) members.
 
 mod attempts;
 mod decode;

@@ -1,9 +1,10 @@
 //! Removes the clients of this site from the rooms of another site, after that site has lost their
 //! traffic or their occupants.
 //!
-//! No later check finds a gap in the traffic of a room. So the step is repeated until all active
-//! members have confirmed it in one view. A member confirms when the step is safe in all its
-//! sessions, and only if no session can have moved meanwhile.
+//! No later check finds a gap in the traffic of a room. So the step is repeated until all
+//! [active](muster_cluster::Member::is_active) members have confirmed it in one view. A member
+//! confirms when the step is safe in all its sessions, and only if no session can have moved
+//! meanwhile.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};

@@ -1,4 +1,5 @@
-//! The two barriers of a handover. Each waits for all active members, without a time limit.
+//! The two barriers of a handover. Each waits for all [active](muster_cluster::Member::is_active)
+//! members, without a time limit.
 //!
 //! A *view acknowledgement* tells this node that no message of an older view is on its way here.
 //! A *flush* tells this node that its own messages have arrived, so that those of the next owner

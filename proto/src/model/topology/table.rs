@@ -88,8 +88,8 @@ impl SiteTable {
             .map(|(id, _)| id)
     }
 
-    /// The site that grants this local part: the site whose prefix it has, or
-    /// else the primary site.
+    /// The *registrar* of a local part, which decides which site gets that name. It is the site
+    /// whose prefix the name has, or else the primary site.
     pub fn registrar(&self, localpart: &str) -> SiteId {
         let has_prefix =
             |site: &Site| !site.prefix.is_empty() && localpart.starts_with(&site.prefix);
