@@ -32,8 +32,8 @@ const NETWORK_RATE: Rate = Rate {
     tokens: 4 * RATE.tokens,
     ..RATE
 };
-/// The input that an address takes from the rate of its network in one turn.
-const TURN_BYTES: u64 = 16 * 1024;
+/// The input that an address takes from the rate of its network at once.
+const QUANTUM_BYTES: u64 = 16 * 1024;
 /// The longest delay by these rates. Input that would wait longer is refused.
 const WAIT_MAX: Duration = Duration::from_secs(10);
 /// The cost of a new connection, in bytes.
@@ -180,9 +180,9 @@ impl Budget {
         };
         pause(wait).await;
 
-        for taken in (0..bytes).step_by(TURN_BYTES as usize) {
+        for taken in (0..bytes).step_by(QUANTUM_BYTES as usize) {
             let _guard = network_lock.lock().await;
-            let wait = self.reserve_for_network(rates, address.0, TURN_BYTES.min(bytes - taken));
+            let wait = self.reserve_for_network(rates, address.0, QUANTUM_BYTES.min(bytes - taken));
             pause(wait).await;
         }
         Ok(())
@@ -297,7 +297,7 @@ mod tests {
             budget.charge([198, 51, 100, 1].into(), 16 * MIB).await,
             Ok(Duration::ZERO)
         );
-        // The bucket rounds each turn down to microseconds, so the delay is slightly
+        // The bucket rounds each quantum down to microseconds, so the delay is slightly
         // less than a second.
         assert_eq!(
             budget.charge([192, 0, 2, 5].into(), 16 * MIB).await,

@@ -163,10 +163,10 @@ impl Server {
             389
         });
         let name = format!("{}:{port}", self.url.host_str().unwrap_or_default());
-        let turn = self.lookup.clone().lock_owned().await;
-        let (addresses, turn) =
-            tokio::task::spawn_blocking(move || (name.to_socket_addrs(), turn)).await?;
-        drop(turn);
+        let guard = self.lookup.clone().lock_owned().await;
+        let (addresses, guard) =
+            tokio::task::spawn_blocking(move || (name.to_socket_addrs(), guard)).await?;
+        drop(guard);
         let tcp = TcpStream::connect(addresses?.as_slice()).await?;
         tcp.set_nodelay(true)?;
         Ok(tcp)

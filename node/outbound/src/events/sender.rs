@@ -69,7 +69,7 @@ const REMOVAL_DELAY: Duration = Duration::from_millis(100);
 
 /// Sorted names of fields from one page. They have one address, unless the receiver takes batches.
 type Sequence = Vec<String>;
-/// For each domain with further events, the field after which its next turn begins.
+/// For each domain with further events, the field after which its next scan begins.
 type Positions = HashMap<String, String>;
 
 /// A report of a sequence to [`Sender::store_reports`].
@@ -273,7 +273,7 @@ impl Sender {
         Ok(())
     }
 
-    /// Gives each domain one turn.
+    /// Scans one page of each domain.
     async fn scan_round(
         &self,
         mut previous: Positions,
@@ -305,7 +305,7 @@ impl Sender {
                     after,
                     limit: PAGE,
                 };
-                let position = self.scan_turn(range, output).await?;
+                let position = self.scan_domain(range, output).await?;
                 next.extend(position.map(|position| (domain.to_owned(), position)));
             }
         }
@@ -313,8 +313,8 @@ impl Sender {
     }
 
     /// Opens the sequences of a domain's next page with due or refused events. Returns the position
-    /// of its next turn, if it needs one.
-    async fn scan_turn(
+    /// of its next scan, if it needs one.
+    async fn scan_domain(
         &self,
         mut range: FieldRange,
         output: &mpsc::Sender<Sequence>,

@@ -47,7 +47,7 @@ const TASK: Singleton = Singleton {
     takes_turns: true,
 };
 /// After this time, the erasure of a domain gives way to those of the other domains.
-const TURN_TIME_MAX: Duration = Duration::from_secs(10);
+const TIME_SLICE: Duration = Duration::from_secs(10);
 /// The number of accounts, rooms or nodes that are erased at once.
 const AT_ONCE: usize = 32;
 
@@ -98,7 +98,7 @@ struct Erasure<'a> {
     domain: &'a Domain,
     /// See [`muster_tenant_state::domains::DomainRecord::created`].
     created: u64,
-    /// The start of this turn.
+    /// The start of this time slice.
     began: Instant,
 }
 
@@ -130,13 +130,13 @@ impl Erasure<'_> {
             .ok_or_else(|| unfinished("another node has the task"))
     }
 
-    /// Whether the turn is over. Only a step that has erased something asks, so each
-    /// turn makes progress.
-    fn is_turn_over(&self) -> bool {
-        self.began.elapsed() >= TURN_TIME_MAX
+    /// Whether the time slice is over. Only a step that has erased something asks, so each
+    /// time slice makes progress.
+    fn is_time_slice_over(&self) -> bool {
+        self.began.elapsed() >= TIME_SLICE
     }
 
-    /// Erases the data of the domain, until nothing is left or the turn is over.
+    /// Erases the data of the domain, until nothing is left or the time slice is over.
     async fn run(&self) -> Result<(), DomainError> {
         let Domain {
             name,
@@ -291,7 +291,7 @@ impl Erasure<'_> {
     }
 
     /// Erases the entities that an index names, and removes their entries. Breaks
-    /// when the turn is over.
+    /// when the time slice is over.
     async fn drain(
         &self,
         index: &'static Table,
@@ -312,13 +312,13 @@ impl Erasure<'_> {
                     .collect(),
             )
             .await?;
-            if self.is_turn_over() {
+            if self.is_time_slice_over() {
                 return Ok(ControlFlow::Break(()));
             }
         }
     }
 
-    /// Removes the accounts of the domain. Breaks when the turn is over.
+    /// Removes the accounts of the domain. Breaks when the time slice is over.
     async fn remove_accounts(&self) -> Result<ControlFlow<()>, DomainError> {
         let host = self.admin.system.accounts();
         let remove = async |account: BareJid| {
@@ -343,7 +343,7 @@ impl Erasure<'_> {
                 .await
                 .into_iter()
                 .collect::<Result<(), _>>()?;
-            if self.is_turn_over() {
+            if self.is_time_slice_over() {
                 return Ok(ControlFlow::Break(()));
             }
         }
