@@ -19,7 +19,8 @@ use muster_proto::site::trust::Senders;
 use muster_proto::site::{Location, SiteId};
 use muster_sites::LIST_TIME_MAX;
 use serde::de::DeserializeOwned;
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value, json};
 
 use super::Operation;
 use super::caller::Caller;
@@ -252,13 +253,10 @@ pub(super) async fn dispatch(
             ))
         };
         let response = reply.and_then(|reply| match placement {
-            Placement::List(member) => Ok(HttpResponse::Ok().json(page_of(
-                &system.options(),
-                request.request(),
-                member,
-                site,
-                reply,
-            )?)),
+            Placement::List(member) => Ok(HttpResponse::Ok().json(
+                page_of(&system.options(), request.request(), member, site, reply)?
+                    .into_json(member),
+            )),
             _ => Ok(reply.into_response()),
         });
         return Ok(
@@ -345,6 +343,64 @@ async fn from_holder(system: &System, call: &Call) -> Option<HttpResponse> {
     Some(ApiError::unavailable(why).error_response())
 }
 
+/// One site's page of a list. Another site can run another version, so unknown members pass on.
+#[derive(Serialize)]
+struct Page {
+    /// The unknown members, and known ones with `null` or an unexpected type. They come first, so
+    /// the fields below replace them.
+    #[serde(flatten)]
+    other: Map<String, Value>,
+    /// Each list has its own name for this member.
+    #[serde(skip)]
+    entries: Vec<Entry>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    next: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    total: Option<u64>,
+    /// The names of the nodes that have not answered.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    unanswered: Option<Vec<Value>>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    unanswered_sites: Vec<String>,
+}
+
+/// An account or a room on a [`Page`].
+#[derive(Serialize, Deserialize)]
+struct Entry {
+    /// A text, because [`attribute`] removes an invalid address and keeps the rest of the page.
+    jid: String,
+    #[serde(flatten)]
+    other: Map<String, Value>,
+}
+
+impl Page {
+    /// Reads a page whose entries are in `member`.
+    fn of(json: Value, member: &str) -> Result<Self, ApiError> {
+        fn take<T: DeserializeOwned>(members: &mut Map<String, Value>, name: &str) -> Option<T> {
+            let value = T::deserialize(members.get(name)?).ok()?;
+            members.remove(name);
+            Some(value)
+        }
+
+        let Value::Object(mut other) = json else {
+            return Err(invalid_answer());
+        };
+        Ok(Self {
+            entries: take(&mut other, member).ok_or_else(invalid_answer)?,
+            next: take(&mut other, "next"),
+            total: take(&mut other, "total"),
+            unanswered: take(&mut other, "unanswered"),
+            unanswered_sites: vec![],
+            other,
+        })
+    }
+
+    fn into_json(mut self, member: &str) -> Value {
+        self.other.insert(member.to_owned(), json!(self.entries));
+        json!(self)
+    }
+}
+
 /// The page of all sites. An error of this site is the response.
 fn merged(
     options: &Options,
@@ -353,14 +409,15 @@ fn merged(
     own: HttpReply,
     others: Vec<(SiteId, Option<HttpReply>)>,
 ) -> Result<HttpResponse, ApiError> {
-    let own = own.json()?;
+    let own = Page::of(own.json()?, member)?;
     let others = others.into_iter().map(|(site, reply)| {
         (
             options.site_name(site),
             reply.and_then(|reply| page_of(options, request, member, site, reply).ok()),
         )
     });
-    Ok(HttpResponse::Ok().json(merge(&cursor(request)?, member, own, others.collect())))
+    let all = merge(&cursor(request)?, own, others.collect());
+    Ok(HttpResponse::Ok().json(all.into_json(member)))
 }
 
 fn cursor(request: &HttpRequest) -> Result<Cursor, ApiError> {
@@ -376,16 +433,16 @@ fn page_of(
     member: &str,
     site: SiteId,
     reply: HttpReply,
-) -> Result<Value, ApiError> {
-    let mut page = reply.json()?;
+) -> Result<Page, ApiError> {
+    let mut page = Page::of(reply.json()?, member)?;
     // Only these filters remove entries after the page has been read.
     let may_be_short = ["waiting", "search"]
         .iter()
         .any(|name| parameter(request, name).is_some());
-    if !is_page(&page, member, &cursor(request)?, may_be_short) {
+    if !is_page(&page, &cursor(request)?, may_be_short) {
         return Err(invalid_answer());
     }
-    attribute(&mut page[member], &options.site_name(site), |address| {
+    attribute(&mut page.entries, &options.site_name(site), |address| {
         options.home_record(address).is_some() && !options.is_among(site, Senders::HomeOf(address))
     });
     Ok(page)
@@ -393,84 +450,60 @@ fn page_of(
 
 /// Whether a page has distinct entries within the limit. Its `next` ends the merged page, so `next`
 /// must end a full page.
-fn is_page(page: &Value, member: &str, cursor: &Cursor, may_be_short: bool) -> bool {
-    let Some(entries) = page[member]
-        .as_array()
-        .filter(|it| it.len() <= cursor.limit())
-    else {
-        return false;
-    };
-    let addresses = BTreeSet::from_iter(entries.iter().filter_map(|entry| entry["jid"].as_str()));
+fn is_page(page: &Page, cursor: &Cursor, may_be_short: bool) -> bool {
+    let addresses = BTreeSet::from_iter(page.entries.iter().map(|entry| entry.jid.as_str()));
     let is_end = |next: &str| {
         may_be_short || (addresses.len() == cursor.limit() && addresses.last() == Some(&next))
     };
-    addresses.len() == entries.len()
-        && page["next"]
-            .as_str()
+    page.entries.len() <= cursor.limit()
+        && addresses.len() == page.entries.len()
+        && page
+            .next
+            .as_deref()
             .is_none_or(|next| next > cursor.after.as_str() && is_end(next))
 }
 
 /// Writes the sending site into each entry. It removes addresses that are not normalised or
 /// have another home.
-fn attribute(entries: &mut Value, site: &str, is_elsewhere: impl Fn(&BareJid) -> bool) {
-    let Some(entries) = entries.as_array_mut() else {
-        return;
-    };
+fn attribute(entries: &mut Vec<Entry>, site: &str, is_elsewhere: impl Fn(&BareJid) -> bool) {
     let address = |jid: &str| Jid::new(jid).ok().filter(|address| address.as_str() == jid);
-    entries.retain(|entry| {
-        entry["jid"]
-            .as_str()
-            .and_then(address)
-            .is_some_and(|it| !is_elsewhere(&it.to_bare()))
-    });
-    for entry in entries.iter_mut().filter_map(Value::as_object_mut) {
-        entry.insert("site".into(), site.into());
+    entries.retain(|entry| address(&entry.jid).is_some_and(|it| !is_elsewhere(&it.to_bare())));
+    for entry in entries {
+        entry.other.insert("site".into(), site.into());
     }
 }
 
 /// Merges pages that are sorted by `jid`. The result ends with the page that ends first, so the
 /// next page misses no entry.
-fn merge(
-    cursor: &Cursor,
-    member: &str,
-    mut all: Value,
-    others: Vec<(String, Option<Value>)>,
-) -> Value {
-    let items = |page: &Value, name: &str| page[name].as_array().cloned().unwrap_or_default();
-    let mut pages = vec![];
-    let mut unanswered = vec![];
+fn merge(cursor: &Cursor, mut all: Page, others: Vec<(String, Option<Page>)>) -> Page {
+    let mut entries = vec![];
+    let mut end = all.next.take();
     for (site, page) in others {
         let Some(page) = page else {
-            unanswered.push(site);
+            all.unanswered_sites.push(site);
             continue;
         };
-        if let Some((own, other)) = all["total"].as_u64().zip(page["total"].as_u64()) {
-            all["total"] = own.saturating_add(other).into();
+        if let Some((own, other)) = all.total.zip(page.total) {
+            all.total = Some(own.saturating_add(other));
         }
-        if let Some(nodes) = all.get_mut("unanswered").and_then(Value::as_array_mut) {
+        if let Some(nodes) = &mut all.unanswered {
             let name = |node: &Value| Some(Value::from(format!("{site}/{}", node.as_str()?)));
-            nodes.extend(items(&page, "unanswered").iter().filter_map(name));
+            nodes.extend(page.unanswered.iter().flatten().filter_map(name));
         }
-        pages.push(page);
+        end = end.into_iter().chain(page.next).min();
+        entries.extend(page.entries);
     }
-    let pages = || pages.iter().chain([&all]);
-    let end = pages()
-        .filter_map(|page| page["next"].as_str())
-        .min()
-        .map(str::to_owned);
-    let entries = pages().flat_map(|page| items(page, member));
-    let entries = entries.filter_map(|entry| Some((entry["jid"].as_str()?.to_owned(), entry)));
-    let (entries, next) = cursor.page(
-        entries
-            .filter(|(jid, _)| end.as_ref().is_none_or(|end| jid <= end))
-            .collect(),
-    );
-    all[member] = entries.into();
-    all["next"] = json!(next.or(end));
-    if !unanswered.is_empty() {
-        all["unanswered_sites"] = unanswered.into();
+    // Of two entries with one address, the map keeps the last, which is that of this site.
+    entries.append(&mut all.entries);
+    entries.retain(|entry| end.as_ref().is_none_or(|end| entry.jid <= *end));
+    let by_address = entries.into_iter().map(|entry| (entry.jid.clone(), entry));
+    let (entries, next) = cursor.page(by_address.collect());
+
+    Page {
+        entries,
+        next: next.or(end),
+        ..all
     }
-    all
 }
 
 /// Whether the home of this receiver cannot be reached or is changing. The site that is asked then
@@ -497,22 +530,27 @@ mod tests {
         json!({ "rooms": Vec::from_iter(names.iter().map(|jid| json!({ "jid": jid }))), "next": next })
     }
 
+    fn rooms(page: Value) -> Page {
+        Page::of(page, "rooms").unwrap()
+    }
+
     fn merged(own: Value, other: Value) -> Value {
         let cursor = Query::<Cursor>::from_query("limit=3").unwrap();
-        merge(&cursor, "rooms", own, vec![("mantua".into(), Some(other))])
+        let others = vec![("mantua".into(), Some(rooms(other)))];
+        merge(&cursor, rooms(own), others).into_json("rooms")
     }
 
     #[test]
     fn only_a_full_page_can_end_the_merged_page() {
         let cursor = Query::<Cursor>::from_query("limit=2&after=b").unwrap();
-        let is_valid = |names: &[&str], next| is_page(&page(names, next), "rooms", &cursor, false);
+        let is_valid = |names: &[&str], next| is_page(&rooms(page(names, next)), &cursor, false);
         assert!(is_valid(&["c"], None) && is_valid(&["c", "d"], Some("d")));
         for names in [&[][..], &["c"], &["c", "c"], &["c", "d"]] {
             assert!(!is_valid(names, Some("c")), "{names:?}");
         }
         assert!(!is_valid(&["a", "b"], Some("b")));
         assert!(!is_valid(&["c", "d", "e"], None));
-        assert!(is_page(&page(&[], Some("c")), "rooms", &cursor, true));
+        assert!(is_page(&rooms(page(&[], Some("c"))), &cursor, true));
     }
 
     #[test]
@@ -523,11 +561,15 @@ mod tests {
             "Juliet@a.lit",
             "juliet@a.lit/x",
         ];
-        let mut entries = json!(addresses.map(|jid| json!({ "jid": jid, "site": "verona" })));
+        let entries = addresses.map(|jid| json!({ "jid": jid, "site": "verona" }));
+        let mut entries = rooms(json!({ "rooms": entries })).entries;
         attribute(&mut entries, "mantua", |address| {
             address.as_str() == "juliet@a.lit"
         });
-        assert_eq!(entries, json!([{ "jid": "ghost@a.lit", "site": "mantua" }]));
+        assert_eq!(
+            json!(entries),
+            json!([{ "jid": "ghost@a.lit", "site": "mantua" }])
+        );
     }
 
     #[test]
@@ -539,6 +581,13 @@ mod tests {
             let found = Token::parse_stored(&digest, "a.lit").unwrap();
             assert_eq!((found.owner, found.id), (token.owner, token.id));
         }
+    }
+
+    #[test]
+    fn the_unknown_members_of_a_page_pass_on() {
+        let page =
+            json!({ "rooms": [{ "jid": "a", "age": 1.5 }], "next": null, "total": "?", "new": [] });
+        assert_eq!(rooms(page.clone()).into_json("rooms"), page);
     }
 
     #[test]
@@ -560,18 +609,19 @@ mod tests {
 
     #[test]
     fn a_merged_page_adds_totals_and_names_what_is_missing() {
-        let page =
-            |total: u8, node: &str| json!({ "accounts": [], "total": total, "unanswered": [node] });
+        let page = |total: u8, node: &str| {
+            rooms(json!({ "rooms": [], "total": total, "unanswered": [node] }))
+        };
         let others = vec![
             ("mantua".into(), Some(page(2, "b"))),
             ("padua".into(), None),
         ];
         let all = merge(
             &Query::<Cursor>::from_query("").unwrap(),
-            "accounts",
             page(1, "a"),
             others,
-        );
+        )
+        .into_json("rooms");
         let found = json!([all["total"], all["unanswered"], all["unanswered_sites"]]);
         assert_eq!(found, json!([3, ["a", "mantua/b"], ["padua"]]));
     }
