@@ -308,15 +308,11 @@ pub(super) async fn create(
     for owner in owner.iter() {
         caller.record(owner.clone());
     }
-    let payload = el("room", ns::INSPECTION)
-        .with("name", new.name.as_str())
-        .with_some("owner", owner.as_ref().map(|owner| owner.as_str()))
-        .with_some("public", new.public.map(|public| public.to_string()))
-        .with_some(
-            "members-only",
-            new.members_only.map(|only| only.to_string()),
-        );
-    request(&shared, IqType::Set, &room, &payload).await?;
+    let mut creation = muster_proto::room::Room::creation(new.name.clone());
+    creation.owner = owner;
+    creation.public = new.public;
+    creation.members_only = new.members_only;
+    request(&shared, IqType::Set, &room, &creation.to_element()).await?;
     Ok(WithStatus(Address { jid: room }))
 }
 

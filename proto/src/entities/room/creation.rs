@@ -1,6 +1,8 @@
 //! Creation of rooms by administrators. The server sends these requests from its own
 //! address, on behalf of the administration API.
 
+use jid::BareJid;
+use minidom::Element;
 use serde_json::Value;
 
 use super::affiliations::{Affiliation, Entry};
@@ -9,9 +11,55 @@ use super::{Room, Stage};
 use crate::entities::machine::Step;
 use crate::ns;
 use crate::stanza::{Condition, Stanza};
-use crate::xml::el;
+use crate::xml::{Build, el};
+
+/// The request that creates a room. Its element crosses the links between nodes of different
+/// versions, so an attribute keeps its name.
+#[derive(Debug)]
+pub struct Creation {
+    /// The name that clients show.
+    pub name: String,
+    /// The first room owner.
+    pub owner: Option<BareJid>,
+    /// Whether everybody can find the room. `None`: the default.
+    pub public: Option<bool>,
+    /// Whether only members can join. `None`: the default.
+    pub members_only: Option<bool>,
+}
+
+impl Creation {
+    /// The payload of the IQ.
+    pub fn to_element(&self) -> Element {
+        el("room", ns::INSPECTION)
+            .with("name", self.name.as_str())
+            .with_some("owner", self.owner.as_ref().map(|owner| owner.as_str()))
+            .with_some("public", self.public.map(|it| it.to_string()))
+            .with_some("members-only", self.members_only.map(|it| it.to_string()))
+    }
+
+    fn of(iq: &Stanza) -> Option<Self> {
+        let room = iq.child("room", ns::INSPECTION)?;
+        let flag = |name: &str| room.attr(name).map(|value| value == "true");
+        Some(Self {
+            name: room.attr("name").unwrap_or_default().to_owned(),
+            owner: room.attr("owner").and_then(|it| BareJid::new(it).ok()),
+            public: flag("public"),
+            members_only: flag("members-only"),
+        })
+    }
+}
 
 impl Room {
+    /// The request for a room with this name, the default settings and no room owner.
+    pub fn creation(name: String) -> Creation {
+        Creation {
+            name,
+            owner: None,
+            public: None,
+            members_only: None,
+        }
+    }
+
     /// Makes a persistent room that is open at once. The request has its name and its first owner.
     ///
     /// `Room::iq` has checked that the server itself is the sender, and that the domain's quota has
@@ -24,21 +72,22 @@ impl Room {
         if self.exists() && !is_begun || self.writing.is_busy() {
             return step.refuse(&iq, Condition::Conflict.text("This room exists already."));
         }
-        let Some(requested) = iq.child("room", ns::INSPECTION) else {
+        let Some(Creation {
+            name,
+            owner,
+            public,
+            members_only,
+        }) = Creation::of(&iq)
+        else {
             return step.refuse(&iq, Condition::BadRequest);
         };
 
         let initial = Config::initial(step.options);
-        let is = |name: &str, default: bool| {
-            requested
-                .attr(name)
-                .map_or(default, |value| value == "true")
-        };
         let config = Config {
-            name: requested.attr("name").unwrap_or_default().to_owned(),
+            name,
             persistent: true,
-            public: is("public", initial.public),
-            members_only: is("members-only", initial.members_only),
+            public: public.unwrap_or(initial.public),
+            members_only: members_only.unwrap_or(initial.members_only),
             ..initial
         };
 
@@ -49,14 +98,11 @@ impl Room {
         // The room stays locked, and so invisible to users, until the store has it.
         // `reconfigure` unlocks it.
         if !is_begun {
-            self.create(requested.attr("public").is_none(), step);
+            self.create(public.is_none(), step);
         }
         // The room's secret key, from which it derives occupant ids (`key.rs`).
         self.create_key(step);
 
-        let owner = requested
-            .attr("owner")
-            .and_then(|owner| jid::BareJid::new(owner).ok());
         if let Some(owner) = &owner {
             let entry = Entry {
                 affiliation: Affiliation::Owner,
@@ -87,7 +133,6 @@ impl Room {
 }
 
 /// A JSON text as the payload of an answer.
-pub fn payload(name: &'static str, value: &Value) -> minidom::Element {
-    use crate::xml::Build;
+pub fn payload(name: &'static str, value: &Value) -> Element {
     el(name, ns::INSPECTION).text_of(value.to_string())
 }
