@@ -30,7 +30,7 @@ pub struct Logins {
 pub async fn of_account(system: &System, account: &BareJid) -> Logins {
     let mut logins = Vec::new();
     let mut missing = Vec::new();
-    for (node, answer) in query_all(system, &crate::requests::Logins(account.to_string())).await {
+    for (node, answer) in query_all(system, &crate::requests::Logins(account.clone())).await {
         match answer {
             Some(records) => records
                 .into_iter()

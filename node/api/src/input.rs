@@ -286,9 +286,13 @@ impl Reader {
         let normal = match kind {
             Number => return units::number(name, text).map(Value::from),
             Domain => addresses::domain(text)?,
-            Account => addresses::account(text, self.home(text).as_deref(), &options.domains)?,
-            Room => addresses::room(text, self.home(text).as_deref(), &options.domains)?,
-            Address => self.address(text).await?,
+            Account => {
+                addresses::account(text, self.home(text).as_deref(), &options.domains)?.to_string()
+            }
+            Room => {
+                addresses::room(text, self.home(text).as_deref(), &options.domains)?.to_string()
+            }
+            Address => self.address(text).await?.to_string(),
             Start => stamp(dates::parse(text)?.start()),
             End => stamp(dates::parse(text)?.end()),
             Word | Name => text.trim().to_owned(),
@@ -326,7 +330,7 @@ impl Reader {
     }
 
     /// Reads an address or a domain. A name with a dot is a domain, unless an account has it.
-    async fn address(&self, text: &str) -> Result<String, String> {
+    async fn address(&self, text: &str) -> Result<Jid, String> {
         let options = self.shared.settings.options();
         let account = addresses::account(text, self.home(text).as_deref(), &options.domains);
         let Ok(whole) = addresses::one(text) else {
@@ -341,22 +345,22 @@ impl Reader {
                 || components.any(|it| addresses::domain(&it.name).is_ok_and(|it| it == name))
         };
         if !addresses::can_be_short_name(text, &options.domains) || is_known() {
-            return Ok(whole.to_string());
+            return Ok(whole);
         }
         if !name.contains('.') {
             return account;
         }
 
-        let account = account.ok().and_then(|it| BareJid::new(&it).ok());
+        let account = account.ok().and_then(|it| BareJid::try_from(it).ok());
         let only_reads = self.operation.method == "get" || self.operation.path == "/traces";
         match account {
-            Some(account) if !self.exists(&account).await => Ok(whole.to_string()),
-            Some(account) if only_reads => Ok(account.to_string()),
+            Some(account) if !self.exists(&account).await => Ok(whole),
+            Some(account) if only_reads => Ok(account.into()),
             // A user must not divert the ban of a domain by registering its name.
             Some(account) => Err(format!(
                 "{name:?} can be an account or a domain (write {account}, or \"{name}.\" with a final dot for the domain)"
             )),
-            None => Ok(whole.to_string()),
+            None => Ok(whole),
         }
     }
 

@@ -3,6 +3,7 @@
 use std::io::{BufWriter, Write};
 
 use clap::{Subcommand, ValueEnum};
+use jid::Jid;
 use muster_accounts::routes::sessions::Session;
 use muster_base::audit_log::{record_change, record_command};
 use muster_config::addresses;
@@ -77,7 +78,13 @@ pub(super) fn run(command: Command) -> Result<(), Failure> {
             let config = file.load()?;
             with_archives(&file, async |archives| {
                 let address = normal(&address, &archives)?;
-                record_command(&config, &*archives.storage, "archive export", &address).await?;
+                record_command(
+                    &config,
+                    &*archives.storage,
+                    "archive export",
+                    address.as_str(),
+                )
+                .await?;
                 let mut out = BufWriter::new(std::io::stdout());
                 match format {
                     Format::Json => archives.export_json(&address, &mut out).await?,
@@ -171,7 +178,7 @@ fn print_size(size: &ArchiveSize) {
 }
 
 /// The normal form of an address. A short name is an account.
-fn normal(text: &str, archives: &Archives) -> Result<String, ArchiveError> {
+fn normal(text: &str, archives: &Archives) -> Result<Jid, ArchiveError> {
     addresses::account(text, None, &archives.domains)
         .map_err(|_| ArchiveError::Address(text.to_owned()))
 }

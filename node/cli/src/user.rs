@@ -118,7 +118,8 @@ fn normal_address(config: &Config, text: &str, domain: Option<&str>) -> Result<S
         // A short name depends on the stored domains, which this call loads.
         with_store(config, async |_| Ok(()))?;
     }
-    addresses::account(text, domain, &config.options.domains).map_err(to_failure)
+    let address = addresses::account(text, domain, &config.options.domains).map_err(to_failure)?;
+    Ok(address.to_string())
 }
 
 /// The account that the arguments of a derived command name.

@@ -58,7 +58,10 @@ impl Entries<'_> {
         let parse = |word: &str| match address(word) {
             _ if known.contains(word) => Ok(word.to_owned()),
             Ok(jid) if known.contains(jid.as_str()) => Ok(jid.to_string()),
-            parsed => self.entry(word, parsed, may_complete, &options.domains),
+            _ if word == "*" && self == Self::HostedOrAll => Ok(word.to_owned()),
+            parsed => self
+                .entry(word, parsed, may_complete, &options.domains)
+                .map(|jid| jid.to_string()),
         };
         let mut entries = words
             .into_iter()
@@ -93,10 +96,7 @@ impl Entries<'_> {
         parsed: Result<BareJid, String>,
         may_complete: bool,
         domains: &Domains,
-    ) -> Result<String, String> {
-        if word == "*" && self == Self::HostedOrAll {
-            return Ok(word.to_owned());
-        }
+    ) -> Result<BareJid, String> {
         refuse_wildcard(word)?;
 
         let first = domains.first().map(|domain| domain.name.clone());
@@ -129,7 +129,7 @@ impl Entries<'_> {
                 "belongs to {}, which is no domain of this server (see `muster domain list`)",
                 jid.domain()
             )),
-            _ => Ok(jid.to_string()),
+            _ => Ok(jid),
         }
     }
 }
@@ -161,13 +161,15 @@ pub fn domain(text: &str) -> Result<String, String> {
 ///
 /// # Errors
 /// The text is not exactly one address, or several domains are possible.
-pub fn account(text: &str, home: Option<&str>, domains: &Domains) -> Result<String, String> {
+pub fn account(text: &str, home: Option<&str>, domains: &Domains) -> Result<Jid, String> {
     let word = only_word(text)?;
     if !is_short(word, domains) {
-        return one(word).map(|jid| jid.to_string());
+        return one(word);
     }
     let entry = Entries::Accounts(home).entry(word, address(word), true, domains);
-    entry.map_err(|why| format!("{word:?} {why}"))
+    entry
+        .map(Jid::from)
+        .map_err(|why| format!("{word:?} {why}"))
 }
 
 /// As [`account`], but a short name is a room. If `home` is no domain of this server, the name
@@ -175,10 +177,10 @@ pub fn account(text: &str, home: Option<&str>, domains: &Domains) -> Result<Stri
 ///
 /// # Errors
 /// The text is not exactly one address.
-pub fn room(text: &str, home: Option<&str>, domains: &Domains) -> Result<String, String> {
+pub fn room(text: &str, home: Option<&str>, domains: &Domains) -> Result<Jid, String> {
     match home.and_then(|home| domains.find(home)) {
         Some((home, _)) => account(text, Some(home.conference.as_str()), domains),
-        None => one(text).map(|jid| jid.to_string()),
+        None => one(text),
     }
 }
 
@@ -416,7 +418,8 @@ mod tests {
             ("Ann <ann@a.lit>", None),
             (" ", None),
         ] {
-            assert_eq!(account(text, None, &domains).ok().as_deref(), clean);
+            let account = account(text, None, &domains).ok();
+            assert_eq!(account.as_ref().map(Jid::as_str), clean);
         }
         assert_eq!(
             split_short_names("ann, bob@a.lit").unwrap(),

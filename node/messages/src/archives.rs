@@ -4,7 +4,7 @@ use std::io::Write;
 use std::sync::Arc;
 
 use futures_util::future::try_join_all;
-use jid::BareJid;
+use jid::{BareJid, Jid};
 use muster_actors::storage::{Batch, Storage};
 use muster_actors::{
     AccountProviders, AccountService, discard_room_snapshot, discard_snapshot, discard_unconfirmed,
@@ -179,7 +179,7 @@ impl Archives {
     ///
     /// # Errors
     /// The address is invalid, or the store has failed.
-    pub async fn size(&self, address: &str) -> Result<ArchiveSize, ArchiveError> {
+    pub async fn size(&self, address: &Jid) -> Result<ArchiveSize, ArchiveError> {
         let (archive, owner) = self.archive_of(address)?;
         self.measure(archive, owner.as_str()).await
     }
@@ -221,7 +221,7 @@ impl Archives {
     /// has failed.
     pub async fn erase(
         &self,
-        address: &str,
+        address: &Jid,
         options: &Options,
         lock: Option<&ProcessLock>,
     ) -> Result<(), ArchiveError> {
@@ -260,7 +260,7 @@ impl Archives {
     /// The address is invalid, the store has failed, or the output cannot be written.
     pub async fn export_json(
         &self,
-        address: &str,
+        address: &Jid,
         out: &mut dyn Write,
     ) -> Result<(), ArchiveError> {
         let mut after = None;
@@ -284,7 +284,7 @@ impl Archives {
     /// The address is not that of an existing account, `after` is invalid, or the store has failed.
     pub async fn export_page(
         &self,
-        address: &str,
+        address: &Jid,
         after: Option<&str>,
         running: Option<&Options>,
     ) -> Result<(Vec<Record>, Option<String>), ArchiveError> {
@@ -359,7 +359,7 @@ impl Archives {
     ///
     /// # Errors
     /// The address is invalid, the store has failed, or the output cannot be written.
-    pub async fn export_xml(&self, address: &str, out: &mut dyn Write) -> Result<(), ArchiveError> {
+    pub async fn export_xml(&self, address: &Jid, out: &mut dyn Write) -> Result<(), ArchiveError> {
         let account = self.account(address).await?;
         let [begin, end] = export::host(account.domain().as_str());
         out.write_all(&[export::DOCUMENT[0], &begin].concat())?;
@@ -484,7 +484,7 @@ impl Archives {
         }
     }
 
-    async fn account(&self, address: &str) -> Result<BareJid, ArchiveError> {
+    async fn account(&self, address: &Jid) -> Result<BareJid, ArchiveError> {
         let (archive, account) = self.archive_of(address)?;
         if archive.name != ARCHIVE.name {
             return Err(ArchiveError::Room(account));
@@ -497,8 +497,8 @@ impl Archives {
     }
 
     /// The table and the owner of the archive of an account or a room.
-    fn archive_of(&self, address: &str) -> Result<(&'static Table, BareJid), ArchiveError> {
-        let jid = BareJid::new(address)
+    fn archive_of(&self, address: &Jid) -> Result<(&'static Table, BareJid), ArchiveError> {
+        let jid = BareJid::try_from(address.clone())
             .ok()
             .filter(|jid| jid.node().is_some())
             .ok_or_else(|| invalid_address(address))?;
@@ -510,8 +510,8 @@ impl Archives {
     }
 }
 
-fn invalid_address(address: &str) -> ArchiveError {
-    ArchiveError::Address(address.to_owned())
+fn invalid_address(address: &Jid) -> ArchiveError {
+    ArchiveError::Address(address.to_string())
 }
 
 /// An export has the data that a retired account keeps, and some lists. The other
@@ -589,6 +589,10 @@ mod tests {
 
     const ROMEO: &str = "romeo@montague.lit";
 
+    fn jid(text: &str) -> Jid {
+        Jid::new(text).unwrap()
+    }
+
     async fn archives() -> Archives {
         let storage = Arc::new(Memory::default());
         let message = |n: u64| {
@@ -625,7 +629,7 @@ mod tests {
     async fn an_account_is_exported_whole_without_its_keys_and_its_archive_can_be_erased() {
         let archives = archives().await;
         let count = PAGE as u64 + 1;
-        let size = archives.size(ROMEO).await.unwrap();
+        let size = archives.size(&jid(ROMEO)).await.unwrap();
         assert_eq!(
             (size.stored.entries, size.stored.first, size.stored.last),
             (count, 1, count)
@@ -633,7 +637,7 @@ mod tests {
         assert_eq!(archives.all().await.unwrap(), [size]);
 
         let mut lines = vec![];
-        archives.export_json(ROMEO, &mut lines).await.unwrap();
+        archives.export_json(&jid(ROMEO), &mut lines).await.unwrap();
         let lines = String::from_utf8(lines).unwrap();
         let read: Vec<Value> = lines
             .lines()
@@ -650,13 +654,13 @@ mod tests {
         assert!(!lines.contains("secret"));
 
         let mut xml = vec![];
-        archives.export_xml(ROMEO, &mut xml).await.unwrap();
+        archives.export_xml(&jid(ROMEO), &mut xml).await.unwrap();
         let xml = String::from_utf8(xml).unwrap();
         assert_eq!(xml.matches("<forwarded ").count() as u64, count);
         assert!(xml.contains("subscription='to'") && !xml.contains("secret"));
 
         archives
-            .erase(ROMEO, &Options::default(), None)
+            .erase(&jid(ROMEO), &Options::default(), None)
             .await
             .unwrap();
         assert_eq!(archives.all().await.unwrap(), []);
@@ -666,19 +670,28 @@ mod tests {
     async fn an_address_that_has_no_archive_is_refused() {
         let archives = archives().await;
         let mut out = vec![];
-        for address in ["montague.lit", "romeo@elsewhere.lit", "@"] {
+        for address in [
+            "montague.lit",
+            "romeo@elsewhere.lit",
+            "romeo@montague.lit/orchard",
+        ] {
             assert!(
-                matches!(archives.size(address).await, Err(ArchiveError::Address(_))),
+                matches!(
+                    archives.size(&jid(address)).await,
+                    Err(ArchiveError::Address(_))
+                ),
                 "{address}"
             );
         }
         let room = "hall@conference.montague.lit";
         assert!(matches!(
-            archives.export_json(room, &mut out).await,
+            archives.export_json(&jid(room), &mut out).await,
             Err(ArchiveError::Room(_))
         ));
         assert!(matches!(
-            archives.export_xml("nobody@montague.lit", &mut out).await,
+            archives
+                .export_xml(&jid("nobody@montague.lit"), &mut out)
+                .await,
             Err(ArchiveError::Unknown(_))
         ));
     }

@@ -56,14 +56,49 @@ pub(super) struct UserRecords<'a> {
     texts: BTreeMap<&'a str, Vec<Text>>,
 }
 
-fn text<'a>(record: &'a Value, name: &str) -> &'a str {
-    record[name].as_str().unwrap_or_default()
+/// The members of a record that decide whether an export has it. A missing or malformed text is
+/// empty, because only the verification may refuse a record.
+struct Record<'a> {
+    json: &'a Value,
+    chain: Option<u64>,
+    number: Option<u64>,
+    hash: &'a str,
+    at: Option<u64>,
+    event: &'a str,
+    address: &'a str,
+    from: &'a str,
+    to: &'a str,
+    sender: &'a str,
+    user: &'a str,
+    client: &'a str,
+    affiliation: &'a str,
 }
 
-fn names_user(record: &Value, user: &str) -> bool {
-    ["address", "from", "to", "sender", "user"]
-        .iter()
-        .any(|it| text(record, it).split('/').next() == Some(user))
+impl<'a> Record<'a> {
+    fn of(json: &'a Value) -> Self {
+        let text = |name: &str| json[name].as_str().unwrap_or_default();
+        Self {
+            json,
+            chain: json["chain"].as_u64(),
+            number: json["number"].as_u64(),
+            hash: text("hash"),
+            at: json["at"].as_u64(),
+            event: text("event"),
+            address: text("address"),
+            from: text("from"),
+            to: text("to"),
+            sender: text("sender"),
+            user: text("user"),
+            client: text("client"),
+            affiliation: text("affiliation"),
+        }
+    }
+
+    fn names(&self, user: &str) -> bool {
+        [self.address, self.from, self.to, self.sender, self.user]
+            .iter()
+            .any(|it| it.split('/').next() == Some(user))
+    }
 }
 
 impl Export {
@@ -71,37 +106,27 @@ impl Export {
         let name = &self.input.name;
         let domains = self.input.file.load()?.options.domains.clone();
         let user = addresses::account(&self.user, None, &domains).map_err(crate::to_failure)?;
-        let user = user.split('/').next().unwrap_or_default();
+        let user = user.as_bare_str();
         let start = self.start.unwrap_or(0);
         let end = self.end.unwrap_or(muster_actors::now().0);
         let journal = Journal::open(name, &self.input.file, Some(user))?;
         let is_covered = journal.coverage.covers(user, &journal.config.options);
         let mut rooms = BTreeSet::new();
-        records::read(&self.input, &journal.config, |it| {
-            rooms.extend((it["user"] == user).then(|| text(&it, "address").to_owned()))
+        records::read(&self.input, &journal.config, |json| {
+            let record = Record::of(&json);
+            rooms.extend((record.user == user).then(|| record.address.to_owned()));
         })?;
-        let is_in_period = |record: &Value| {
-            record["at"]
-                .as_u64()
-                .is_some_and(|at| (start..=end).contains(&at))
-        };
+        let is_in_period =
+            |record: &Record<'_>| record.at.is_some_and(|at| (start..=end).contains(&at));
         // The key removes duplicates, and sorts each chain.
         let mut found = BTreeMap::new();
-        let collect = |it: &Value| {
-            if it["user"] == user
-                || is_in_period(it)
-                    && (names_user(it, user)
-                        || matches!(text(it, "event"), "room_message" | "text")
-                            && rooms.contains(text(it, "address")))
-            {
-                found.insert(
-                    (
-                        it["chain"].as_u64(),
-                        it["number"].as_u64(),
-                        it["hash"].to_string(),
-                    ),
-                    it.clone(),
-                );
+        let collect = |json: &Value| {
+            let record = Record::of(json);
+            let is_in_room =
+                matches!(record.event, "room_message" | "text") && rooms.contains(record.address);
+            if record.user == user || is_in_period(&record) && (record.names(user) || is_in_room) {
+                let key = (record.chain, record.number, json["hash"].to_string());
+                found.insert(key, json.clone());
             }
         };
         let mut report = journal.verify(&self.input, collect)?;
@@ -110,22 +135,22 @@ impl Export {
             .extend((!is_covered).then(|| format!("{user}: the journal does not cover this user")));
         // For each room: the user's clients in it, and an empty name for a membership.
         let mut rooms = BTreeMap::<_, BTreeSet<_>>::new();
-        let mut records = Vec::from_iter(found.values());
-        records.retain(|&record| {
-            let clients = rooms.entry(text(record, "address")).or_default();
-            match (text(record, "event"), text(record, "affiliation")) {
-                _ if record["user"] != user => {}
-                ("left", _) | (_, "none" | "outcast") => _ = clients.remove(text(record, "client")),
-                ("joined" | "affiliation", _) => _ = clients.insert(text(record, "client")),
+        let mut records = Vec::from_iter(found.values().map(Record::of));
+        records.retain(|record| {
+            let clients = rooms.entry(record.address).or_default();
+            match (record.event, record.affiliation) {
+                _ if record.user != user => {}
+                ("left", _) | (_, "none" | "outcast") => _ = clients.remove(record.client),
+                ("joined" | "affiliation", _) => _ = clients.insert(record.client),
                 _ => {}
             }
-            is_in_period(record) && (names_user(record, user) || !clients.is_empty())
+            is_in_period(record) && (record.names(user) || !clients.is_empty())
         });
-        records.sort_by_key(|record| record["at"].as_u64());
+        records.sort_by_key(|record| record.at);
         let texts = BTreeMap::from_iter(
             records
                 .iter()
-                .map(|&it| (text(it, "hash"), texts::of_record(it))),
+                .map(|it| (it.hash, texts::of_record(it.json))),
         );
         let all = UserRecords {
             journal: name,
@@ -134,7 +159,7 @@ impl Export {
             end: stamp(end),
             problems: &report.problems,
             omissions: &OMISSIONS,
-            records,
+            records: records.iter().map(|record| record.json).collect(),
             texts,
         };
         output::print(&all, || {

@@ -473,7 +473,7 @@ pub(super) async fn export(
     let (system, users) = users(&shared)?;
     let account = users.existing(&jid).await?;
     let (records, next) = archives(&system)
-        .export_page(account.as_str(), cursor.after.as_deref(), None)
+        .export_page(&account, cursor.after.as_deref(), None)
         .await?;
     let record = |record: Record| ExportRecord {
         kind: record.kind.to_owned(),

@@ -162,7 +162,7 @@ async fn read_page(
     let archives = muster_messages::routes::archives::archives(system);
     let options = system.options();
     let accounts = system.accounts();
-    let read = archives.export_page(token.account.as_str(), after, Some(&*options));
+    let read = archives.export_page(&token.account, after, Some(&*options));
     let (records, next) = accounts.paced(read).await?;
     let records = records.iter().map(|record| json!(record)).collect();
     Ok(Page { records, next })
