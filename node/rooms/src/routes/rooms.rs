@@ -308,10 +308,12 @@ pub(super) async fn create(
     for owner in owner.iter() {
         caller.record(owner.clone());
     }
-    let mut creation = muster_proto::room::Room::creation(new.name.clone());
-    creation.owner = owner;
-    creation.public = new.public;
-    creation.members_only = new.members_only;
+    let creation = muster_proto::room::Creation {
+        name: new.name.clone(),
+        owner,
+        public: new.public,
+        members_only: new.members_only,
+    };
     request(&shared, IqType::Set, &room, &creation.to_element()).await?;
     Ok(WithStatus(Address { jid: room }))
 }

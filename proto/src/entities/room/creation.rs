@@ -50,16 +50,6 @@ impl Creation {
 }
 
 impl Room {
-    /// The request for a room with this name, the default settings and no room owner.
-    pub fn creation(name: String) -> Creation {
-        Creation {
-            name,
-            owner: None,
-            public: None,
-            members_only: None,
-        }
-    }
-
     /// Makes a persistent room that is open at once. The request has its name and its first owner.
     ///
     /// `Room::iq` has checked that the server itself is the sender, and that the domain's quota has

@@ -76,7 +76,7 @@ use serde::{Deserialize, Serialize};
 pub use crate::model::lists::{Listing, ROOM_OCCUPANTS, ROOMS};
 pub use broadcast::deliver;
 pub use budget::Budget;
-pub use creation::payload;
+pub use creation::{Creation, payload};
 pub use erasure::{erasure_writes, is_archived_by};
 pub(crate) use invite::report_direct_invitation;
 pub(crate) use leave::room_lost_presence;
