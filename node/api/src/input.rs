@@ -75,6 +75,7 @@ const FIELDS: &[(&str, &str, Shape, Kind)] = &[
     ("owner", "/", One, Account),
     ("accounts.jid", "/accounts/link", One, Account),
     ("add.jid", "/groups", One, Account),
+    ("affiliations.jid", "/rooms/", One, Address),
     ("remove", "/groups", List, Account),
     ("rooms", "/groups", List, Room),
     ("values.muc#roomconfig_roomadmins", "/rooms", List, Address),
@@ -374,6 +375,31 @@ impl Reader {
 
         system.options().foreign_home(account).is_some()
             || matches!(system.providers().exists(account).await, Ok(Some(_)))
+    }
+}
+
+/// Refuses a query parameter that the handler does not read, because an ignored filter would give
+/// a wrong answer. `add_names` adds the handler's parameters. Each route also takes `site`.
+pub(super) fn check_query_names(
+    request: &HttpRequest,
+    add_names: fn(&mut Vec<String>),
+) -> Result<(), ApiError> {
+    let query = request.query_string();
+    if query.is_empty() {
+        return Ok(());
+    }
+
+    let mut known = Vec::new();
+    add_names(&mut known);
+    known.push("site".to_owned());
+
+    let mut given = form_urlencoded::parse(query.as_bytes()).map(|(name, _)| name);
+    match given.find(|name| !known.iter().any(|it| it == name)) {
+        Some(name) => Err(ApiError::bad_request(format!(
+            "{name:?} is not a query parameter of this request, which takes: {}",
+            known.join(", ")
+        ))),
+        None => Ok(()),
     }
 }
 

@@ -118,6 +118,10 @@ pub fn call<Args: FromRequest + openapi::Argument + 'static>(
     payload: Payload,
 ) -> LocalBoxFuture<'static, HttpResponse> {
     Box::pin(async move {
+        if let Err(refused) = input::check_query_names(&request, Args::query_names) {
+            return HttpResponse::from_error(refused);
+        }
+
         match Args::from_request(&request, &mut payload.into_inner()).await {
             Ok(arguments) => handler
                 .call(arguments)

@@ -99,6 +99,9 @@ pub trait Argument {
     /// Adds the argument to the description of its operation.
     fn describe(_: &mut Description<'_>) {}
 
+    /// Adds the names of the query parameters that the argument reads.
+    fn query_names(_: &mut Vec<String>) {}
+
     /// The field of a refused request that does not fit this argument, and why.
     fn mistake(_: &HttpRequest) -> Option<String> {
         None
@@ -116,6 +119,11 @@ impl<T> Argument for Path<T> {}
 impl<T: IntoParams + DeserializeOwned> Argument for Query<T> {
     fn mistake(request: &HttpRequest) -> Option<String> {
         input::mistake_in_query::<T>(request)
+    }
+
+    fn query_names(names: &mut Vec<String>) {
+        let parameters = T::into_params(|| Some(ParameterIn::Query));
+        names.extend(parameters.into_iter().map(|parameter| parameter.name));
     }
 
     fn describe(description: &mut Description<'_>) {
@@ -151,6 +159,10 @@ macro_rules! tuples {
         impl<$($argument: Argument),*> Argument for ($($argument,)*) {
             fn describe(_description: &mut Description<'_>) {
                 $($argument::describe(_description);)*
+            }
+
+            fn query_names(_names: &mut Vec<String>) {
+                $($argument::query_names(_names);)*
             }
 
             fn mistake(_request: &HttpRequest) -> Option<String> {

@@ -34,7 +34,7 @@ function page(main, { kind, title, intro, columns, cells, fields, body, usage, b
     await showLink(`The secret of ${made.name}`, `Copy it now, because it cannot be shown again. ${usage}`, made.secret, "Secret");
   }
   const shown = list({
-    path, key: `${kind}s`, id: "name", label: title, columns: ["Name", ...columns, ""], empty: `There is no ${kind} yet.`, live: true,
+    path, key: `${kind}s`, id: "name", label: title, columns: ["Name", ...columns, ""], empty: `There is no ${kind} yet.`, live: true, paged: false,
     row: (one) => [
       h("th", { scope: "row", class: "long" }, one.name),
       cells(one).map((text) => h("td", { class: "long name" }, text)),

@@ -14,8 +14,9 @@ const PAGE = 50;
  * With `columns` the list is a table called `label`, and `row` gives the cells. `summary` makes a text from the last response.
  * The result has `search` and, for a server with several domains, the choice `domain`. A page shows those that its request supports.
  * `filter` is the parameter of the search. A `live` list is first read by `look`, which the page calls again and again.
+ * A request that is not `paged` returns the whole list, and takes no limit.
  */
-export function list({ path, query: more = {}, filter = "prefix", key, id = "jid", row, empty, noMatch, placeholder, columns, label, summary, live }) {
+export function list({ path, query: more = {}, filter = "prefix", key, id = "jid", row, empty, noMatch, placeholder, columns, label, summary, live, paged = true }) {
   const state = { prefix: "", domain: "", entries: null, page: null };
   const body = h("div", { class: "list" });
   let asked = 0, pending = 0;
@@ -24,7 +25,7 @@ export function list({ path, query: more = {}, filter = "prefix", key, id = "jid
   async function load(after) {
     const mine = ++asked;
     const limit = Math.min(PAGE_MAX, Math.max(PAGE, after ? 0 : state.entries?.length ?? 0));
-    const query = new URLSearchParams({ ...more, limit, ...(state.prefix && { [filter]: state.prefix }), ...(state.domain && { domain: state.domain }), ...(after && { after }) });
+    const query = new URLSearchParams({ ...more, ...(paged && { limit }), ...(state.prefix && { [filter]: state.prefix }), ...(state.domain && { domain: state.domain }), ...(after && { after }) });
     pending += 1;
     const page = await get(`${path}?${query}`).finally(() => (pending -= 1));
     if (mine !== asked) return;
