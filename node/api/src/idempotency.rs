@@ -108,7 +108,7 @@ pub struct KeyUse {
     key: String,
     /// The hash of the message.
     pub content: String,
-    /// The id of the message.
+    /// A random id. The message has it too, unless the caller has chosen an id.
     pub id: String,
     /// The result of the last request.
     pub outcome: Outcome,

@@ -13,6 +13,7 @@ use muster_api::idempotency::{IdempotencyKey, KeyUse, Outcome};
 use muster_api::placement::is_account;
 use muster_api::state::Shared;
 use muster_api::{ApiResult, Done, system};
+use muster_proto::archive::is_message_id;
 use muster_proto::authorization::Target;
 use muster_proto::ns;
 use muster_proto::options::Options;
@@ -23,7 +24,7 @@ use muster_proto::xml::reader::{Event, Reader};
 use muster_proto::xml::{Build, el};
 use muster_rooms::routes::rooms;
 use serde::{Deserialize, Serialize};
-use serde_json::json;
+use serde_json::{Value, json};
 use utoipa::ToSchema;
 
 /// Clients trust these children if the sender is a bare address, as it is here
@@ -31,6 +32,9 @@ use utoipa::ToSchema;
 const SERVER_PAYLOADS: Facts = Facts::CARBON
     .union(Facts::RESULT)
     .union(Facts::PUBSUB_EVENT);
+
+/// The maximum length of an id that a caller chooses, in bytes.
+const ID_BYTES_MAX: usize = 128;
 
 /// A message.
 #[derive(Deserialize, ToSchema)]
@@ -52,9 +56,37 @@ pub(super) struct Message {
     /// An account of this server. A room also accepts the name of a bot. Default: the
     /// server or the room.
     from: Option<String>,
+    /// The id that apps, events and archives show: up to 128 ASCII characters. It does not
+    /// prevent duplicates. Default: a random id.
+    id: Option<String>,
 }
 
 impl Message {
+    /// Refuses an id that events and archives would not report, or that a URL cannot have.
+    fn check_id(&self) -> Result<(), ApiError> {
+        let is_valid = |id: &str| {
+            id.len() <= ID_BYTES_MAX
+                && id.bytes().all(|byte| byte.is_ascii_graphic())
+                && is_message_id(id)
+        };
+        if self.id.as_deref().is_none_or(is_valid) {
+            return Ok(());
+        }
+
+        Err(ApiError::bad_request(format!(
+            "the id needs 1 to {ID_BYTES_MAX} ASCII characters, without spaces and without / \\ ? # %. \
+             It cannot begin with a dot, or be a number of 16 digits like an archive_id"
+        )))
+    }
+
+    /// The values that a repetition with the same key must have too. A message without an id has
+    /// no entry for it, so nodes of the previous version compute the same hash.
+    fn content(&self) -> Value {
+        let texts = [&self.body, &self.subject, &self.payload, &self.kind];
+        let id = self.id.is_some().then_some(&self.id);
+        texts.into_iter().chain(id).cloned().collect()
+    }
+
     /// The stanza without addresses. The reader of client streams checks it, and removes
     /// internal elements.
     fn to_stanza(&self, default: MessageType, options: &Options) -> Result<Stanza, ApiError> {
@@ -168,6 +200,7 @@ pub(super) async fn send(
         None => Ok(()),
     };
     require_receiver(&to)?;
+    message.check_id()?;
     let is_room = options.conference(to.domain().as_str()).is_some();
     let account = match message
         .from
@@ -215,8 +248,9 @@ pub(super) async fn send(
         .as_ref()
         .map(|from| from.domain().to_string())
         .unwrap_or_default();
-    let id = HEXLOWER.encode(&rand::random::<[u8; 12]>());
+    let random_id = HEXLOWER.encode(&rand::random::<[u8; 12]>());
     let Some(key) = key else {
+        let id = message.id.clone().unwrap_or(random_id);
         system
             .send(stanza.with_id(&id), None)
             .await?
@@ -233,17 +267,18 @@ pub(super) async fn send(
         .session()
         .map(|session| session.account.as_str())
         .or(caller.token_domain());
-    let content = json!([message.body, message.subject, message.payload, message.kind]);
-    let key = KeyUse::new(tenant, &key, &content, id)
+    // Entities recognise a duplicate by the id in the key. That id stays random, because a caller
+    // can give its own id to several messages.
+    let key = KeyUse::new(tenant, &key, &message.content(), random_id)
         .store(Outcome::Unknown, &system)
         .await?;
     let result = SendResult {
-        id: key.id.clone(),
+        id: message.id.as_ref().unwrap_or(&key.id).clone(),
         repeated: key.outcome == Outcome::Sent,
         queued,
     };
     if !result.repeated {
-        send_once(&system, stanza, key).await?;
+        send_once(&system, stanza.with_id(&result.id), key).await?;
         system.usage_counters().count_api_message(&sender_domain);
     }
     Ok(Json(result))
@@ -252,10 +287,7 @@ pub(super) async fn send(
 /// Sends the message of a key, and stores the outcome.
 async fn send_once(system: &System, stanza: Stanza, key: KeyUse) -> Result<(), ApiError> {
     let refusal = system
-        .send(
-            stanza.with_id(&key.id),
-            Some(&format!("{} {}", key.id, key.content)),
-        )
+        .send(stanza, Some(&format!("{} {}", key.id, key.content)))
         .await?;
     key.store(
         if refusal.is_some() {
@@ -297,6 +329,7 @@ pub(super) async fn set_subject(
         payload: None,
         kind: None,
         from: None,
+        id: None,
     };
     let stanza = message.to_stanza(MessageType::Groupchat, &system.options())?;
     let stanza = stanza
