@@ -383,14 +383,7 @@ impl Users {
             (Some(old), Some(new)) => Hash::ALL
                 .into_iter()
                 .all(|hash| new.keys(hash).is_none() || new.keys(hash) == old.keys(hash)),
-            (Some(old), None) => {
-                let password = secret.clone();
-                let iterations = self.iterations;
-                self.offload(&jid, move || {
-                    sasl::is_password(&password, Some(&old), iterations)
-                })
-                .await?
-            }
+            (Some(old), None) => self.has_password(&jid, old, &secret).await?,
         };
         let credentials = match keys {
             _ if is_unchanged => return Ok(jid),
@@ -404,6 +397,22 @@ impl Users {
             Operation::Create(credentials)
         };
         self.run(jid, operation).await
+    }
+
+    /// Whether the keys of an account belong to this password. No login limit applies, so the
+    /// caller must have the right to replace the password.
+    pub(crate) async fn has_password(
+        &self,
+        jid: &BareJid,
+        credentials: Credentials,
+        password: &str,
+    ) -> Result<bool, StoreError> {
+        let password = password.to_owned();
+        let iterations = self.iterations;
+        self.offload(jid, move || {
+            sasl::is_password(&password, Some(&credentials), iterations)
+        })
+        .await
     }
 
     /// The address of an account that exists.

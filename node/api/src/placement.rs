@@ -9,7 +9,7 @@ use actix_web::dev::{ServiceRequest, ServiceResponse};
 use actix_web::http::StatusCode;
 use actix_web::middleware::Next;
 use actix_web::web::{Data, Query};
-use actix_web::{Error, HttpRequest, HttpResponse, ResponseError};
+use actix_web::{Error, HttpMessage, HttpRequest, HttpResponse, ResponseError};
 use futures_util::future::{join, join_all};
 use jid::{BareJid, Jid};
 use muster_actors::System;
@@ -23,6 +23,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
 use super::Operation;
+use super::addresses::PathAddress;
 use super::caller::Caller;
 use super::error::{ApiError, malformed};
 use super::paging::Cursor;
@@ -48,6 +49,9 @@ enum Placement {
     Message,
     /// At the site that the member `site` of the body names.
     Chosen,
+    /// At the home of the address in the path. An address without a home is created as with
+    /// [`Self::Chosen`].
+    HomeOrChosen,
     /// At the primary site.
     Primary,
     /// At the primary site if the query names a domain. Each site has the
@@ -67,6 +71,7 @@ enum Placement {
 impl Placement {
     fn of(operation: &Operation) -> Self {
         match (operation.method, operation.path) {
+            ("put", "/accounts/{jid}" | "/rooms/{jid}") => Self::HomeOrChosen,
             (_, path)
                 if ["/accounts/{jid}", "/rooms/{jid}"]
                     .iter()
@@ -151,6 +156,14 @@ fn choose(
         Placement::Chosen => member("site")
             .map(|name| find_site(options, &name))
             .transpose()?,
+        Placement::HomeOrChosen => {
+            let record = request
+                .extensions()
+                .get::<PathAddress>()
+                .and_then(|address| options.home_record(&address.0));
+            let placement = record.map_or(Placement::Chosen, |_| Placement::Home("jid"));
+            return choose(placement, options, request, body);
+        }
         Placement::Message if member("from").is_some_and(|from| is_account(options, &from)) => {
             return choose(Placement::Home("from"), options, request, body);
         }

@@ -331,14 +331,26 @@ pub(super) async fn create(
         .as_deref()
         .map(|name| find_site(&shared.options(), name))
         .transpose()?;
+
+    let jid = add(&caller, &shared, account.0).await?;
+    Ok(WithStatus(Address { jid }))
+}
+
+/// Creates an account at this site. The rights for its address are checked.
+pub(super) async fn add(
+    caller: &Caller,
+    shared: &Shared,
+    account: NewAccount,
+) -> Result<BareJid, ApiError> {
+    let address = account.jid.bare()?;
     let NewAccount {
         jid,
         password,
         source,
         subject,
         ..
-    } = account.0;
-    let (_, users) = users(&shared)?;
+    } = account;
+    let (_, users) = users(shared)?;
     let jid = match (source == SourceName::Local, password) {
         (true, Some(password)) if subject.is_none() => users.add(&address, &password).await?,
         (false, None) => {
@@ -362,7 +374,7 @@ pub(super) async fn create(
             ));
         }
     };
-    Ok(WithStatus(Address { jid }))
+    Ok(jid)
 }
 
 /// Reads a file of accounts. It discards the excess of a tenant's file, so that a client that still
@@ -570,7 +582,11 @@ pub(super) async fn change(
 }
 
 /// Refuses to disable or remove the last administrator, who can only be the caller.
-async fn check_loss(caller: &Caller, shared: &Shared, jid: &BareJid) -> Result<(), ApiError> {
+pub(super) async fn check_loss(
+    caller: &Caller,
+    shared: &Shared,
+    jid: &BareJid,
+) -> Result<(), ApiError> {
     let own = caller.session().map(|session| &session.account);
     match own.filter(|own| *own == jid) {
         Some(own) => {

@@ -2,9 +2,11 @@
 
 pub mod accounts;
 mod blocks;
+mod declarations;
 pub mod groups;
 mod invitations;
 mod link;
+mod passwords;
 mod profiles;
 mod reports;
 mod rosters;
@@ -35,6 +37,9 @@ pub static OPERATIONS: &[Operation] = operations! {
     post "/accounts/link" by_handler(Scope::Accounts) => link::link;
     /// One account with its clients and devices.
     get "/accounts/{jid}" by_path(Scope::Read).or(Scope::Support) => accounts::show;
+    /// Creates an account, or gives an existing one the declared values, and says what has changed.
+    /// An unchanged password revokes nothing. 409: the account has another source or subject.
+    put "/accounts/{jid}" by_path(Scope::Accounts) => declarations::account;
     /// Sets the password of an account, disables it or enables it. A new password revokes all
     /// access. Disabling ends the sessions, and keeps the credentials.
     patch "/accounts/{jid}" by_path(Scope::Accounts) => accounts::change;
@@ -43,6 +48,9 @@ pub static OPERATIONS: &[Operation] = operations! {
     /// Ends all sessions of an account, and erases its device passwords, login tokens, push
     /// registrations and open invitations. The password stays.
     delete "/accounts/{jid}/access" by_path(Scope::Accounts) => accounts::revoke_access;
+    /// Checks a password as a login does, and begins no session. A wrong password gets status 200,
+    /// and counts as a failed login from the caller's address. 429: too many logins have failed.
+    post "/accounts/{jid}/password-check" by_path(Scope::Accounts) => passwords::check;
     /// Creates a link at which the user chooses a new password. It works once, for 24 hours, and
     /// replaces an earlier link.
     post "/accounts/{jid}/password-link" by_path(Scope::Accounts) => accounts::password_link;
