@@ -1,5 +1,7 @@
 //! The routes of the API for rooms.
 
+mod declarations;
+mod memberships;
 pub mod room_admin;
 pub mod rooms;
 
@@ -15,6 +17,10 @@ pub static OPERATIONS: &[Operation] = operations! {
     post "/rooms" by_handler(Scope::Rooms) => rooms::create;
     /// One room with its occupants, without its messages.
     get "/rooms/{jid}" by_path(Scope::Read) => rooms::show;
+    /// Creates a persistent room, or gives an existing one the declared settings and affiliations,
+    /// and says what has changed. 409: the lists are full, a nickname is taken, or the room would
+    /// lose its last owner.
+    put "/rooms/{jid}" by_path(Scope::Rooms) => declarations::room;
     /// Destroys a room (XEP-0045 §10.9).
     delete "/rooms/{jid}" by_path(Scope::Rooms) => rooms::remove;
     /// The configuration form of a room, without its password.
@@ -28,4 +34,7 @@ pub static OPERATIONS: &[Operation] = operations! {
     post "/rooms/{jid}/affiliations" by_path(Scope::Rooms) => room_admin::set_affiliation;
     /// Sets the role of an occupant. `none` kicks the occupant.
     post "/rooms/{jid}/roles" by_path(Scope::Rooms) => room_admin::set_role;
+    /// A page of the rooms of which an account is an owner, an administrator or a member, also
+    /// through groups. It is sorted by address. The request is audited.
+    get "/accounts/{jid}/rooms" by_path(Scope::Read) => memberships::list;
 };

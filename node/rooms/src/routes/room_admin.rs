@@ -18,6 +18,7 @@ use muster_api::{ApiResult, Done, system};
 use muster_features::admin::adhoc::inspection::InspectRoom;
 use muster_proto::form::{Field, FieldKind, Form, FormKind};
 use muster_proto::ns;
+use muster_proto::room::affiliations;
 use muster_proto::stanza::IqType;
 use muster_proto::xml::{Build, el};
 use serde::{Deserialize, Serialize};
@@ -26,7 +27,7 @@ use utoipa::{IntoParams, ToSchema};
 use super::rooms::room;
 
 /// The field that makes a room persistent.
-const PERSISTENT: &str = "muc#roomconfig_persistentroom";
+pub(super) const PERSISTENT: &str = "muc#roomconfig_persistentroom";
 
 /// The configuration form of a room (XEP-0045 §10.2).
 #[derive(Serialize, Deserialize, ToSchema)]
@@ -70,7 +71,7 @@ pub(super) struct ConfigurationChange {
 
 /// The lasting rank of a user in a room. `outcast` is a ban, and `none` removes the
 /// user from the lists.
-#[derive(Clone, Copy, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum Affiliation {
     Owner,
@@ -78,6 +79,28 @@ pub(super) enum Affiliation {
     Member,
     Outcast,
     None,
+}
+
+impl Affiliation {
+    /// The affiliations for which a room has a list.
+    const LISTED: [Self; 4] = [Self::Owner, Self::Admin, Self::Member, Self::Outcast];
+
+    /// Whether the user is a member or more.
+    pub(super) fn is_membership(self) -> bool {
+        matches!(self, Self::Owner | Self::Admin | Self::Member)
+    }
+}
+
+impl From<affiliations::Affiliation> for Affiliation {
+    fn from(stored: affiliations::Affiliation) -> Self {
+        match stored {
+            affiliations::Affiliation::Owner => Self::Owner,
+            affiliations::Affiliation::Admin => Self::Admin,
+            affiliations::Affiliation::Member => Self::Member,
+            affiliations::Affiliation::Outcast => Self::Outcast,
+            affiliations::Affiliation::None => Self::None,
+        }
+    }
 }
 
 /// The rank of an occupant for one visit. `none` kicks the occupant, and a `visitor` cannot write.
@@ -97,13 +120,32 @@ pub(super) struct AffiliationEntry {
     /// The address of a user, or a domain.
     #[schema(value_type = String)]
     jid: GivenAddress,
-    affiliation: Affiliation,
+    pub(super) affiliation: Affiliation,
     /// The registered nickname, which no other user can take. Without one, a member writes
     /// under the user name, or under a neutral nickname in an anonymous room.
     #[serde(skip_serializing_if = "Option::is_none")]
-    nick: Option<String>,
+    pub(super) nick: Option<String>,
     /// The room stores the reason, and shows it to its occupants.
-    reason: Option<String>,
+    pub(super) reason: Option<String>,
+}
+
+impl AffiliationEntry {
+    /// The user or the domain, or status 400.
+    pub(super) fn user(&self) -> Result<BareJid, ApiError> {
+        self.jid.parsed_bare().map_err(|error| {
+            ApiError::bad_request(format!(
+                "{:?} is not the address of a user or a domain ({error})",
+                self.jid
+            ))
+        })
+    }
+}
+
+/// The result of setting an affiliation.
+#[derive(Serialize, ToSchema)]
+pub(super) struct AffiliationResult {
+    /// Whether the room now lists the user with another affiliation, nickname or reason.
+    changed: bool,
 }
 
 /// The filter of a list of affiliations.
@@ -142,7 +184,7 @@ fn name(rank: impl Serialize) -> String {
 }
 
 /// The fields that an owner can change.
-async fn fields(shared: &Shared, room: &BareJid) -> Result<Vec<Field>, ApiError> {
+pub(super) async fn fields(shared: &Shared, room: &BareJid) -> Result<Vec<Field>, ApiError> {
     let answer = request(shared, IqType::Get, room, &el("query", ns::MUC_OWNER)).await?;
     let form = answer
         .child("query", ns::MUC_OWNER)
@@ -184,7 +226,11 @@ pub(super) async fn configuration(
 
 /// A room ignores unknown fields and some impossible values, for the sake of old clients.
 /// The API refuses them.
-fn submitted(offered: &[Field], name: &str, values: &[String]) -> Result<Field, ApiError> {
+pub(super) fn submitted(
+    offered: &[Field],
+    name: &str,
+    values: &[String],
+) -> Result<Field, ApiError> {
     let refuse = |why: &str| {
         ApiError::bad_request(format!(
             "{name:?} {why}; see `muster room settings`, or GET on this path"
@@ -248,14 +294,14 @@ pub(super) async fn configure(
             .collect::<Vec<_>>()
             .join(" "),
     );
-    request(
-        &shared,
-        IqType::Set,
-        &room,
-        &el("query", ns::MUC_OWNER).child(form.to_element()),
-    )
-    .await?;
+    submit(&shared, &room, &form).await?;
     Ok(Json(Done {}))
+}
+
+/// Submits a configuration form.
+pub(super) async fn submit(shared: &Shared, room: &BareJid, form: &Form) -> Result<(), ApiError> {
+    let query = el("query", ns::MUC_OWNER).child(form.to_element());
+    request(shared, IqType::Set, room, &query).await.map(drop)
 }
 
 pub(super) async fn affiliations(
@@ -266,39 +312,48 @@ pub(super) async fn affiliations(
 ) -> ApiResult<AffiliationPage> {
     let room = room(&shared, &jid)?;
     let range = cursor.range(vec![]);
-    let all = [
-        Affiliation::Owner,
-        Affiliation::Admin,
-        Affiliation::Member,
-        Affiliation::Outcast,
-    ];
     // The room finds a page by the address before it. For a prefix it sends the whole list.
     let is_address = range.after.is_empty() || BareJid::new(&range.after).is_ok();
-    let page = (is_address && range.prefix.is_empty()).then(|| {
-        el("set", ns::RSM)
-            .child(el("max", ns::RSM).text_of(range.limit.to_string()))
-            .child(el("after", ns::RSM).text_of(&range.after))
-    });
-    let list = async |affiliation: Affiliation| {
-        let item = el("item", ns::MUC_ADMIN).with("affiliation", name(affiliation));
-        let answer = request(
-            &shared,
-            IqType::Get,
-            &room,
-            &el("query", ns::MUC_ADMIN)
-                .child(item)
-                .children_of(page.clone()),
-        )
-        .await?;
-        Ok::<_, ApiError>((affiliation, answer.child("query", ns::MUC_ADMIN)))
-    };
+    let page = (is_address && range.prefix.is_empty()).then(|| page(&range.after, range.limit));
     let wanted = filter
         .affiliation
-        .map_or(all.to_vec(), |affiliation| vec![affiliation]);
+        .map_or(Affiliation::LISTED.to_vec(), |affiliation| {
+            vec![affiliation]
+        });
+
+    let mut entries = read_lists(&shared, &room, &wanted, page).await?;
+    entries.retain(|jid, _| range.contains(jid));
+    let (affiliations, next) = cursor.page(entries);
+    Ok(Json(AffiliationPage { affiliations, next }))
+}
+
+/// Limits each list to its first entries after a text (XEP-0059).
+fn page(after: &str, limit: usize) -> Element {
+    el("set", ns::RSM)
+        .child(el("max", ns::RSM).text_of(limit.to_string()))
+        .child(el("after", ns::RSM).text_of(after))
+}
+
+/// The entries of some lists of a room, by address. They include the members through groups.
+async fn read_lists(
+    shared: &Shared,
+    room: &BareJid,
+    wanted: &[Affiliation],
+    page: Option<Element>,
+) -> Result<BTreeMap<String, AffiliationEntry>, ApiError> {
+    let list = async |affiliation: Affiliation| {
+        let item = el("item", ns::MUC_ADMIN).with("affiliation", name(affiliation));
+        let query = el("query", ns::MUC_ADMIN)
+            .child(item)
+            .children_of(page.clone());
+        let answer = request(shared, IqType::Get, room, &query).await?;
+        Ok::<_, ApiError>((affiliation, answer.child("query", ns::MUC_ADMIN)))
+    };
+
     let mut entries = BTreeMap::new();
-    for (affiliation, query) in try_join_all(wanted.into_iter().map(list)).await? {
+    for (affiliation, query) in try_join_all(wanted.iter().copied().map(list)).await? {
         for item in query.iter().flat_map(Element::children) {
-            let Some(jid) = item.attr("jid").filter(|jid| range.contains(jid)) else {
+            let Some(jid) = item.attr("jid") else {
                 continue;
             };
             let reason = item.get_child("reason", ns::MUC_ADMIN).map(Element::text);
@@ -314,8 +369,29 @@ pub(super) async fn affiliations(
             );
         }
     }
-    let (affiliations, next) = cursor.page(entries);
-    Ok(Json(AffiliationPage { affiliations, next }))
+    Ok(entries)
+}
+
+/// The entry with which a room lists a user. The room is asked, because the store lacks
+/// temporary rooms.
+async fn listed_entry(
+    shared: &Shared,
+    room: &BareJid,
+    user: &BareJid,
+) -> Result<Option<AffiliationEntry>, ApiError> {
+    let page = page(&text_before(user.as_str()), 1);
+    let mut entries = read_lists(shared, room, &Affiliation::LISTED, Some(page)).await?;
+    Ok(entries.remove(user.as_str()))
+}
+
+/// A text that sorts before an address, and after all smaller addresses. No address contains
+/// the last character of Unicode.
+fn text_before(address: &str) -> String {
+    let mut text = address.to_owned();
+    if let Some(previous) = text.pop().and_then(|last| ('\0'..last).next_back()) {
+        text.extend([previous, char::MAX]);
+    }
+    text
 }
 
 pub(super) async fn set_affiliation(
@@ -323,22 +399,45 @@ pub(super) async fn set_affiliation(
     shared: Data<Shared>,
     PathAddress(jid): PathAddress,
     entry: Json<AffiliationEntry>,
-) -> ApiResult {
+) -> ApiResult<AffiliationResult> {
     let room = room(&shared, &jid)?;
-    let affiliation = name(entry.affiliation);
-    let user = entry.jid.parsed_bare().map_err(|error| {
-        ApiError::bad_request(format!(
-            "{:?} is not the address of a user or a domain ({error})",
-            entry.jid
-        ))
-    })?;
-    let item = el("item", ns::MUC_ADMIN)
+    let user = entry.user()?;
+    caller.record(user.clone());
+    caller.record_change(format!("affiliation {}", name(entry.affiliation)));
+
+    // The room also gets an unchanged entry, because it then lets a member write without joining.
+    let before = listed_entry(&shared, &room, &user).await?;
+    let nick = entry.nick.as_deref();
+    let item = affiliation_item(&user, entry.affiliation, nick, entry.reason.as_deref());
+    administer(&shared, &room, [item]).await?;
+
+    // Only the room knows the normal form of a nickname, and whether a group keeps a member.
+    // The change has succeeded, so a failure to read its result is no error.
+    let values = |entry: AffiliationEntry| (entry.affiliation, entry.nick, entry.reason);
+    let is_new = before.is_none() && entry.affiliation != Affiliation::None;
+    let is_same = !is_new
+        && listed_entry(&shared, &room, &user)
+            .await
+            .is_ok_and(|after| after.map(values) == before.map(values));
+    Ok(Json(AffiliationResult { changed: !is_same }))
+}
+
+/// The item that sets the affiliation of a user.
+pub(super) fn affiliation_item(
+    user: &BareJid,
+    affiliation: Affiliation,
+    nick: Option<&str>,
+    reason: Option<&str>,
+) -> Element {
+    el("item", ns::MUC_ADMIN)
         .with("jid", user.as_str())
-        .with("affiliation", affiliation.as_str())
-        .with_some("nick", entry.nick.as_deref());
-    caller.record(user);
-    caller.record_change(format!("affiliation {affiliation}"));
-    administer(&shared, &room, item, entry.reason.as_deref()).await
+        .with("affiliation", name(affiliation))
+        .with_some("nick", nick)
+        .children_of(reason.map(reason_element))
+}
+
+fn reason_element(reason: &str) -> Element {
+    el("reason", ns::MUC_ADMIN).text_of(reason)
 }
 
 pub(super) async fn set_role(
@@ -360,23 +459,18 @@ pub(super) async fn set_role(
     caller.record_change(format!("role {role}"));
     let item = el("item", ns::MUC_ADMIN)
         .with("nick", change.nick.as_str())
-        .with("role", role);
-    administer(&shared, &room, item, change.reason.as_deref()).await
+        .with("role", role)
+        .children_of(change.reason.as_deref().map(reason_element));
+    administer(&shared, &room, [item]).await?;
+    Ok(Json(Done {}))
 }
 
-async fn administer(
+/// Sends changes of roles or affiliations. The room makes all of them or none.
+pub(super) async fn administer(
     shared: &Shared,
     room: &BareJid,
-    item: Element,
-    reason: Option<&str>,
-) -> ApiResult {
-    let item = item.children_of(reason.map(|reason| el("reason", ns::MUC_ADMIN).text_of(reason)));
-    request(
-        shared,
-        IqType::Set,
-        room,
-        &el("query", ns::MUC_ADMIN).child(item),
-    )
-    .await?;
-    Ok(Json(Done {}))
+    items: impl IntoIterator<Item = Element>,
+) -> Result<(), ApiError> {
+    let query = el("query", ns::MUC_ADMIN).children_of(items);
+    request(shared, IqType::Set, room, &query).await.map(drop)
 }
