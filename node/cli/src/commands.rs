@@ -2,10 +2,10 @@
 //! builds from that operation of the API. Other rows add examples and a confirmation to a
 //! handwritten command. The verbs are list, show, add, set and remove.
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
-use super::output::typed;
-use super::{Failure, cluster, diagnostics, doctor, room, rules, site, user};
+use super::output::{elements, text, typed};
+use super::{Failure, cluster, diagnostics, doctor, room, rules, site, to_failure, user};
 use muster_config::Config;
 
 type Preparation = fn(&mut Value) -> Result<(), Failure>;
@@ -145,6 +145,9 @@ pub(super) static COMMANDS: std::sync::LazyLock<Vec<Definition>> = commands! {
     "user show JID" ["juliet@example.org"] call: "GET /accounts/{jid}";
     "user add" ["juliet@example.org", "bot@example.org --password-file bot.txt", "romeo@example.org --source ldap"]
         uses: "POST /accounts";
+    /// Create an account or set its password, read from standard input, and show what has changed
+    "user apply JID" ["bot@example.org --password-file bot.txt --enabled true"]
+        call: "PUT /accounts/{jid}", secret: "password", omit: "source subject";
     "user link" ["--to ldap --all --dry-run", "--to oidc --file subjects.txt", "--to local juliet@example.org"]
         uses: "POST /accounts/link";
     "user import" ["accounts.txt"] uses: "POST /accounts/import";
@@ -194,6 +197,9 @@ pub(super) static COMMANDS: std::sync::LazyLock<Vec<Definition>> = commands! {
     /// List the shared groups of an account
     "user groups JID" ["juliet@example.org"]
         call: "GET /accounts/{jid}/groups", list: "groups", columns: "id members name role";
+    /// List the rooms of which an account is an owner, an administrator or a member
+    "user rooms JID" ["juliet@example.org"]
+        call: "GET /accounts/{jid}/rooms", list: "rooms", columns: "jid name affiliation through_group site";
     /// End all sessions of an account. Its clients can log in again
     "user disconnect JID" ["juliet@example.org"] call: "DELETE /accounts/{jid}/sessions", done: "{jid}: disconnected";
     /// End the session of one client
@@ -275,6 +281,10 @@ pub(super) static COMMANDS: std::sync::LazyLock<Vec<Definition>> = commands! {
     /// Add a persistent room
     "room add ROOM" ["hall@conference.example.org --owner juliet@example.org --members-only"]
         call: "POST /rooms", rename: "jid=room", done: "{jid}: added";
+    /// Create a room or change it, and show what has changed. Write a setting as NAME=VALUE, and an
+    /// affiliation as ADDRESS=AFFILIATION
+    "room apply ROOM" ["hall@conference.example.org --set roomname=Hall membersonly=1 --affiliation juliet@example.org=owner"]
+        call: "PUT /rooms/{room}", rename: "values=set affiliations=affiliation", prepare: Some(parse_declaration);
     /// List the settings of a room
     "room settings ROOM" ["hall@conference.example.org"]
         call: "GET /rooms/{room}/configuration", print: Some(|it| typed(it, room::print_settings));
@@ -557,3 +567,19 @@ pub(super) static COMMANDS: std::sync::LazyLock<Vec<Definition>> = commands! {
 };
 
 const PEER_COLUMNS: &str = "domain state connections queued queued_since error.at error.text";
+
+/// Turns the words of `room apply` into settings and affiliations.
+fn parse_declaration(input: &mut Value) -> Result<(), Failure> {
+    let entry = |word: &Value| {
+        let word = text(word);
+        word.rsplit_once('=')
+            .map(|(jid, affiliation)| json!({ "jid": jid, "affiliation": affiliation }))
+            .ok_or_else(|| to_failure(format!("{word}: write ADDRESS=AFFILIATION")))
+    };
+
+    if !input["affiliations"].is_null() {
+        let entries = elements(&input["affiliations"]).iter().map(entry);
+        input["affiliations"] = entries.collect::<Result<Value, _>>()?;
+    }
+    room::parse_settings(input)
+}
