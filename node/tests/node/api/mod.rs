@@ -2,9 +2,11 @@
 //! authorised requests get one.
 
 mod account_page;
+mod back_end;
 mod billing;
 mod content;
 mod dashboard;
+mod declarations;
 mod delivery_status;
 mod diagnostics;
 mod domains;

@@ -54,6 +54,8 @@ const CHANGES: &[&str] = &[
     r#"POST /accounts {"jid":"{jid}","password":""}"#,
     "POST /accounts/import {jid} \u{7}",
     r#"PATCH /accounts/{jid} {"password":"taken over"}"#,
+    r#"PUT /accounts/{jid} {"password":""}"#,
+    r#"POST /accounts/{jid}/password-check {"password":"a guess"}"#,
     r#"POST /accounts/link {"source":"local","accounts":[{"jid":"{jid}"}]}"#,
     "DELETE /accounts/{jid}",
     "POST /accounts/{jid}/password-link",
@@ -136,6 +138,7 @@ const OTHERS: &[(&str, &str, &str)] = &[
     ("DELETE /accounts/{jid}", "%72oot2%40capulet.lit", ""),
     ("GET /accounts/{jid}/logins", "user2@capulet.lit", READERS),
     ("GET /accounts/{jid}/groups", "user2@capulet.lit", READERS),
+    ("GET /accounts/{jid}/rooms", "user2@capulet.lit", READERS),
     (
         "GET /delivery-status/{jid}/{contact}",
         "user2@capulet.lit",
@@ -224,6 +227,7 @@ const OTHERS: &[(&str, &str, &str)] = &[
         HALL,
         "capulet appointed rooms",
     ),
+    ("PUT /rooms/{jid} {}", HALL, "capulet appointed rooms"),
     ("GET /rooms/{jid}", HALL, READERS),
     ("GET /rooms/{jid}/configuration", HALL, READERS),
     ("GET /rooms/{jid}/affiliations", HALL, READERS),
@@ -708,6 +712,22 @@ fn the_audit_log_names_every_account() {
         "delivery status read",
         "read@capulet.lit a@mantua.lit"
     ));
+    for request in [
+        r#"PUT /accounts/declared@capulet.lit {"password":"hidden words"}"#,
+        r#"POST /accounts/declared@capulet.lit/password-check {"password":"hidden words"}"#,
+        "GET /accounts/declared@capulet.lit/rooms",
+        r#"PUT /rooms/inn@conference.capulet.lit {"affiliations":[{"jid":"declared@capulet.lit","affiliation":"member"}]}"#,
+    ] {
+        assert_eq!(api.send(&api.operator(), request).0, 200, "{request}");
+    }
+    for change in [
+        "password accepted",
+        "rooms read",
+        "create, set affiliations",
+    ] {
+        assert!(is_logged(change, "declared@capulet.lit"), "{change}");
+    }
+    assert!(!is_logged("hidden words", ""));
     // The last line is refused, or the first password.
     for (password, last, entries) in [("p", "a@mantua.lit p", 0), ("\u{7}", "", 1)] {
         let line = |index| format!("refused{index}@capulet.lit {password}\n");

@@ -46,6 +46,7 @@ const SIZES: &[Limit] = &[
     (SETTINGS, 6, "6 certificates", |_, n| upload(&PKey::generate_ed25519().unwrap(), n)),
     (SETTINGS, 16_384, "16384 bytes", |tenant, n| tenant.settings_of_size(n)),
     ("PATCH /accounts/{jid}", 1_024, "1024 bytes", |_, n| json!({ "password": text(n) })),
+    ("PUT /accounts/{jid}", 1_024, "1024 bytes", |_, n| json!({ "password": text(n) })),
     (IMPORT, 1 << 20, "1048576 bytes", |_, n| json!("#".repeat(n))),
     (IMPORT, 10_000, "10000 lines", |_, n| json!(format!("{USER} secret\n").repeat(n))),
     (IMPORT, 1_000_000, "password hash", |_, n| keys(n, 16)),
@@ -62,6 +63,7 @@ const SIZES: &[Limit] = &[
     ("POST /invitations", 1_000, "1000 invitations", |tenant, n| tenant.invitation_number(n)),
     ("POST /rooms", 4_096, "4096 bytes", |_, n| json!({ "jid": format!("{n}{ROOM}"), "name": text(n) })),
     ("PATCH /rooms/{jid}/configuration", 4_096, "4096 bytes", |_, n| json!({ "values": { "muc#roomconfig_roomdesc": [text(n)] } })),
+    ("PUT /rooms/{jid}", 4_096, "4096 bytes", |_, n| json!({ "values": { "muc#roomconfig_roomname": [text(n)] } })),
     (AFFILIATION, 2_048, "reason", |_, n| json!({ "jid": "1@b.test", "affiliation": "outcast", "reason": text(n) })),
     ("POST /traces", 3_600, "3600 seconds", |_, n| json!({ "jid": USER, "seconds": n })),
     ("PUT /accounts/{jid}/profile", 256, "256 characters", |_, n| json!({ "name": text(n) })),
@@ -86,6 +88,7 @@ const NUMBERS: &[Limit] = &[
     ("add-user", 0, "quota of 4", |_, _| json!({ "accountjid": ["new@a.test"], "password": [text(9)] })),
     ("POST /rooms", 2, "quota of 4", |_, n| json!({ "jid": format!("{n}{ROOM}") })),
     (AFFILIATION, 4, "are full", |_, n| json!({ "jid": format!("{n}@b.test"), "affiliation": "member" })),
+    ("PUT /rooms/{jid}", 0, "are full", |_, _| json!({ "affiliations": [{ "jid": "new@b.test", "affiliation": "member" }] })),
     ("POST /traces", 3, "too many traces", |_, _| json!({ "jid": USER })),
     ("invite", 0, "invitations", |_, _| json!({})),
     ("create-account", 0, "invitations", |_, _| json!({})),
@@ -95,9 +98,10 @@ const NUMBERS: &[Limit] = &[
 ];
 
 /// These operations keep nothing, or replace one of a fixed number of values.
-const WITHOUT_GROWTH: [&str; 10] = [
+const WITHOUT_GROWTH: [&str; 11] = [
     "POST /accounts/{jid}/conversations/{contact}/read",
     "POST /accounts/{jid}/push",
+    "POST /accounts/{jid}/password-check",
     "POST /accounts/{jid}/password-link",
     "POST /accounts/{jid}/password-link/send",
     "POST /directories/{domain}/sync",

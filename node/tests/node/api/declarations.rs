@@ -1,0 +1,302 @@
+//! A `PUT` gives an account or a room its declared state, and says what has changed.
+
+use muster_proto::ns;
+
+use super::back_end::{HALL, JULIET, NURSE, ROMEO, check_password, start};
+use super::roles::PASSWORD;
+use super::*;
+
+const NAME: &str = "muc#roomconfig_roomname";
+const MEMBERS_ONLY: &str = "muc#roomconfig_membersonly";
+
+fn put_account(api: &Api, jid: &str, body: Value) -> Value {
+    api.does("PUT", "/accounts/{jid}", &format!("/accounts/{jid}"), body)
+}
+
+fn put_room(api: &Api, body: Value) -> Value {
+    api.does("PUT", "/rooms/{jid}", &format!("/rooms/{HALL}"), body)
+}
+
+fn entry(jid: &str, affiliation: &str) -> Value {
+    json!({ "jid": jid, "affiliation": affiliation })
+}
+
+fn change(jid: &str, before: &str, after: &str) -> Value {
+    json!({ "jid": jid, "before": before, "after": after })
+}
+
+fn get(api: &Api, path: &str) -> Value {
+    let Answer(status, answer, _) = api.send(&api.operator(), &format!("GET {path}"));
+    assert_eq!(status, 200, "{path}: {answer}");
+    answer
+}
+
+#[test]
+fn a_declared_account_changes_only_where_it_differs() {
+    let api = start("");
+    let paris = "paris@capulet.lit";
+    let fields = |body: Value| {
+        let mut answer = put_account(&api, paris, body);
+        assert_eq!(answer["created"], false);
+        assert_eq!(answer["changed"], answer["fields"] != json!([]));
+        answer["fields"].take()
+    };
+
+    let declared = json!({ "password": PASSWORD, "enabled": true });
+    assert_eq!(
+        put_account(&api, paris, declared.clone()),
+        json!({ "changed": true, "created": true, "fields": [] })
+    );
+    let mut client = api.bind(paris, "desk");
+    assert_eq!(fields(declared), json!([]));
+    assert_eq!(fields(json!({ "source": "local" })), json!([]));
+    // The session has survived the repetition.
+    client.request("", &format!("<ping xmlns='{}'/>", ns::PING));
+
+    let disabled = json!({ "password": "another one", "enabled": false, "reason": "Unpaid" });
+    assert_eq!(
+        fields(disabled.clone()),
+        json!(["password", "enabled", "reason"])
+    );
+    assert_eq!(fields(disabled), json!([]));
+    assert_eq!(fields(json!({ "enabled": false })), json!([]));
+    assert_eq!(get(&api, &format!("/accounts/{paris}"))["reason"], "Unpaid");
+    assert_eq!(
+        fields(json!({ "enabled": false, "reason": "Banished" })),
+        json!(["reason"])
+    );
+    assert_eq!(fields(json!({ "enabled": true })), json!(["enabled"]));
+    assert_eq!(check_password(&api, paris, "another one")["accepted"], true);
+
+    let tybalt = "tybalt@capulet.lit";
+    put_account(
+        &api,
+        tybalt,
+        json!({ "password": PASSWORD, "enabled": false }),
+    );
+    assert_eq!(get(&api, &format!("/accounts/{tybalt}"))["enabled"], false);
+}
+
+#[test]
+fn an_impossible_declaration_of_an_account_changes_nothing() {
+    let api = start("");
+    let refused = [
+        ("paris", json!({}), 400, "a password"),
+        (
+            "paris",
+            json!({ "password": "a", "site": "rome" }),
+            400,
+            "no site",
+        ),
+        (
+            "juliet",
+            json!({ "password": "a", "source": "ldap" }),
+            409,
+            "another source",
+        ),
+        (
+            "juliet",
+            json!({ "password": "a", "reason": "Unpaid" }),
+            400,
+            "a reason",
+        ),
+        ("juliet", json!({ "pasword": "a" }), 400, "pasword"),
+    ];
+    for (name, body, status, text) in refused {
+        api.is_refused(
+            &format!("PUT /accounts/{name}@capulet.lit {body}"),
+            status,
+            text,
+        );
+    }
+
+    api.is_refused("GET /accounts/paris@capulet.lit", 404, "");
+    assert_eq!(check_password(&api, JULIET, PASSWORD)["accepted"], true);
+}
+
+#[test]
+fn a_declared_room_changes_only_where_it_differs() {
+    let api = start("");
+    let unchanged = json!({ "changed": false, "created": false, "fields": [], "affiliations": [] });
+    let mut declared = json!({
+        "values": { NAME: ["Hall"], MEMBERS_ONLY: ["true"] },
+        "affiliations": [
+            { "jid": "Nurse", "affiliation": "member", "nick": "Angelica", "reason": "Staff" },
+            entry(JULIET, "owner"),
+            entry(ROMEO, "outcast"),
+        ],
+    });
+
+    let added = [
+        change(JULIET, "none", "owner"),
+        change(NURSE, "none", "member"),
+        change(ROMEO, "none", "outcast"),
+    ];
+    assert_eq!(
+        put_room(&api, declared.clone()),
+        json!({ "changed": true, "created": true, "fields": [MEMBERS_ONLY, NAME], "affiliations": added })
+    );
+    assert_eq!(put_room(&api, declared.clone()), unchanged);
+    assert_eq!(put_room(&api, json!({})), unchanged);
+
+    declared["values"][NAME] = json!(["Great hall"]);
+    declared["affiliations"] = json!([{ "jid": NURSE, "affiliation": "member", "nick": "Nan" }]);
+    let renamed = put_room(&api, declared);
+    assert_eq!(renamed["fields"], json!([NAME]));
+    assert_eq!(
+        renamed["affiliations"],
+        json!([change(NURSE, "member", "member")])
+    );
+    assert_eq!(get(&api, &format!("/rooms/{HALL}"))["name"], "Great hall");
+    assert_eq!(
+        get(
+            &api,
+            &format!("/rooms/{HALL}/affiliations?affiliation=member")
+        )["affiliations"],
+        json!([{ "jid": NURSE, "affiliation": "member", "nick": "Nan", "reason": "Staff" }])
+    );
+
+    // The ban stays, and so does a member through a group.
+    let group = json!({ "id": "house", "rooms": [HALL] });
+    api.does("POST", "/groups/{domain}", "/groups/capulet.lit", group);
+    api.does(
+        "POST",
+        "/groups/{domain}/{id}/members",
+        "/groups/capulet.lit/house/members",
+        json!({ "add": [{ "jid": JULIET }] }),
+    );
+    let exact = json!({ "affiliations": [entry(NURSE, "owner")], "remove_others": true });
+    assert_eq!(
+        put_room(&api, exact.clone())["affiliations"],
+        json!([
+            change(JULIET, "owner", "none"),
+            change(NURSE, "member", "owner")
+        ])
+    );
+    assert_eq!(put_room(&api, exact), unchanged);
+    assert_eq!(get(&api, &format!("/rooms/{HALL}"))["banned"], 1);
+}
+
+#[test]
+fn a_declaration_keeps_a_temporary_room_and_its_future_members() {
+    let api = start("");
+    put_room(&api, json!({}));
+    let mut nurse = api.bind(NURSE, "desk");
+    nurse.join(HALL, "Nurse");
+    nurse.until("code='110'");
+    api.does(
+        "PATCH",
+        "/rooms/{jid}/configuration",
+        &format!("/rooms/{HALL}/configuration"),
+        json!({ "values": { "muc#roomconfig_persistentroom": ["0"] }, "erase": true }),
+    );
+
+    let declared =
+        json!({ "values": { MEMBERS_ONLY: ["1"] }, "affiliations": [entry(NURSE, "member")] });
+    assert_eq!(
+        put_room(&api, declared)["fields"],
+        json!([MEMBERS_ONLY, "muc#roomconfig_persistentroom"])
+    );
+    let room = get(&api, &format!("/rooms/{HALL}"));
+    assert_eq!(room["persistent"], true);
+    assert_eq!(room["occupants"][0]["jid"], NURSE);
+}
+
+#[test]
+fn an_impossible_declaration_of_a_room_is_refused() {
+    let api = start("");
+    let refuses = |body: Value, status, text| {
+        api.is_refused(&format!("PUT /rooms/{HALL} {body}"), status, text);
+    };
+
+    let twice = [entry(NURSE, "member"), entry("Nurse", "admin")];
+    refuses(json!({ "affiliations": twice }), 400, "twice");
+    refuses(json!({ "remove_others": true }), 400, "remove_others");
+    refuses(
+        json!({ "values": { "muc#roomconfig_persistentroom": ["0"] } }),
+        400,
+        "persistent",
+    );
+    refuses(
+        json!({ "values": { "muc#roomconfig_roomowners": [NURSE] } }),
+        400,
+        "affiliations",
+    );
+    api.is_refused(&format!("GET /rooms/{HALL}"), 404, "");
+
+    // Only the new room knows its fields. It is closed although the request has failed.
+    refuses(
+        json!({ "values": { MEMBERS_ONLY: ["1"], "colour": ["red"] } }),
+        400,
+        "not a field",
+    );
+    assert_eq!(get(&api, &format!("/rooms/{HALL}"))["members_only"], true);
+
+    put_room(&api, json!({ "affiliations": [entry(JULIET, "owner")] }));
+    let ownerless = json!({ "affiliations": [entry(NURSE, "member")], "remove_others": true });
+    refuses(ownerless, 409, "at least one owner");
+    assert_eq!(get(&api, &format!("/rooms/{HALL}"))["members"], 0);
+}
+
+#[test]
+fn setting_an_affiliation_says_whether_it_has_changed() {
+    let api = start("");
+    put_room(&api, json!({}));
+    let path = format!("/rooms/{HALL}/affiliations");
+    let with_nick = json!({ "jid": NURSE, "affiliation": "member", "nick": "Angelica" });
+
+    for (body, changed) in [
+        // These addresses sort just before and after that of the nurse.
+        (entry("nurse@capulet.lis", "member"), true),
+        (entry("nurse@capulet.lit.example", "member"), true),
+        (entry(NURSE, "none"), false),
+        (entry(NURSE, "member"), true),
+        (entry(NURSE, "member"), false),
+        (with_nick.clone(), true),
+        (with_nick, false),
+        (entry(NURSE, "outcast"), true),
+        (entry(NURSE, "none"), true),
+    ] {
+        let answer = api.does("POST", "/rooms/{jid}/affiliations", &path, body.clone());
+        assert_eq!(answer, json!({ "changed": changed }), "{body}");
+    }
+}
+
+#[test]
+#[ignore = "slow: make test-all"]
+fn a_declaration_runs_at_the_home_or_at_the_chosen_site() {
+    let ([verona, mantua], _secret) = sites::two_sites();
+    let succeeds = |api: &Api, request: String| {
+        eventually(|| match api.send(&api.operator(), &request) {
+            Answer(200, answer, _) => Ok(answer),
+            Answer(status, answer, _) => Err(format!("{request}: {status} {answer}")),
+        })
+    };
+
+    let account = json!({ "password": PASSWORD, "site": "mantua" });
+    succeeds(&verona, format!("PUT /accounts/{ROMEO} {account}"));
+    assert_eq!(
+        succeeds(&mantua, format!("GET /accounts/{ROMEO}"))["site"],
+        "mantua"
+    );
+    let password = json!({ "password": PASSWORD });
+    let again = succeeds(&verona, format!("PUT /accounts/{ROMEO} {password}"));
+    assert_eq!(again["changed"], false);
+    let check = succeeds(
+        &verona,
+        format!("POST /accounts/{ROMEO}/password-check {password}"),
+    );
+    assert_eq!(check["accepted"], true);
+
+    let room = json!({ "affiliations": [entry(ROMEO, "member")] });
+    succeeds(&verona, format!("PUT /rooms/{HALL} {room}"));
+    let expected = json!([
+        { "jid": HALL, "site": "verona", "name": null, "affiliation": null, "through_group": false },
+    ]);
+    eventually(|| {
+        let page = succeeds(&verona, format!("GET /accounts/{ROMEO}/rooms"));
+        (page["rooms"] == expected)
+            .then_some(())
+            .ok_or(page.to_string())
+    });
+}
