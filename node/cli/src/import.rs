@@ -43,7 +43,7 @@ const EXIT_SOURCE: u8 = 65;
 const CHUNKS_MAX: usize = 2;
 
 const EXIT_CODES: &str = "Exit codes: 0 if the import is complete, also if it left out some addresses or settings. 64 for an error in the \
-configuration, 65 if the source cannot be read or is damaged, 69 for an unavailable store or cluster and if another import is \
+configuration, 65 if the source cannot be read, is damaged or has no account, 69 for an unavailable store or cluster and if another import is \
 running or a quota is too small, and 1 if imported accounts or rooms have lost data. After any failure, the same command continues the import.";
 
 /// The options of `muster import`.
@@ -97,7 +97,9 @@ pub(super) fn parse_address(text: &str) -> Result<BareJid, Failure> {
 impl From<ImportError> for Failure {
     fn from(error: ImportError) -> Self {
         let code = match error {
-            ImportError::Source(_) | ImportError::Damaged(_) => EXIT_SOURCE,
+            ImportError::Source(_) | ImportError::Damaged(_) | ImportError::NoAccount => {
+                EXIT_SOURCE
+            }
             ImportError::Refused(_) | ImportError::Store(_) | ImportError::File(_) => {
                 EXIT_UNAVAILABLE
             }

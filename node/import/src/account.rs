@@ -24,7 +24,8 @@ pub enum Part {
     Keys(ScramKeys),
     Disabled,
     Created(i64),
-    LastSeen(i64),
+    /// The time of a logout, and its status text.
+    LastSeen(i64, String),
     Contact(Contact),
     /// A contact and one of its groups.
     ContactGroup(String, String),
@@ -176,7 +177,7 @@ impl Builder {
     /// Adds a part.
     pub fn add(&mut self, part: Part) {
         let account = &mut self.account;
-        self.has_content |= !matches!(part, Part::Created(_) | Part::LastSeen(_));
+        self.has_content |= !matches!(part, Part::Created(_) | Part::LastSeen(..));
         match part {
             Part::Exists => {}
             Part::Password(text) => {
@@ -195,7 +196,9 @@ impl Builder {
             Part::Created(time) => {
                 account.created = Some(account.created.map_or(time, |it| it.min(time)))
             }
-            Part::LastSeen(time) => account.last_seen = account.last_seen.max(Some(time)),
+            Part::LastSeen(time, status) => {
+                account.last_seen = account.last_seen.take().max(Some((time, status)))
+            }
             Part::Contact(contact) => _ = self.contacts.insert(contact.jid.clone(), contact),
             Part::ContactGroup(jid, group) => self.groups.push((jid, group)),
             Part::Request(request) => account.requests.push(request),

@@ -77,8 +77,8 @@ pub struct Collector<'a> {
     pub progress: Progress,
     sorter: Sorter,
     facts: u64,
-    /// The number of entries, by kind and place of data that no reader understands.
-    unknown: BTreeMap<(String, String), u64>,
+    /// The number of entries and their damage, by kind and place of data that no reader imports.
+    unknown: BTreeMap<(String, String), (u64, Damage)>,
     failure: Option<io::Error>,
     report: &'a mut dyn FnMut(Progress),
     ticks: u32,
@@ -144,11 +144,29 @@ impl<'a> Collector<'a> {
 
     /// Counts entries that no reader understands. Each kind and place is reported once.
     pub fn unknown(&mut self, what: impl Display, place: impl Display, entries: u64) {
+        self.unsupported(Damage::None, what, place, entries);
+    }
+
+    /// As [`Self::unknown`], for entries that users may miss.
+    pub fn unsupported(
+        &mut self,
+        mut damage: Damage,
+        what: impl Display,
+        place: impl Display,
+        entries: u64,
+    ) {
         let mut key = (printable(what), printable(place));
         if self.unknown.len() >= UNKNOWN_NAMES_MAX && !self.unknown.contains_key(&key) {
             key = ("further unknown data".to_owned(), "the source".to_owned());
+            if damage != Damage::None {
+                damage = Damage::lost("");
+            }
         }
-        *self.unknown.entry(key).or_default() += entries;
+        let entry = self.unknown.entry(key).or_insert((0, Damage::None));
+        entry.0 += entries;
+        if damage != Damage::None {
+            entry.1 = damage;
+        }
     }
 
     /// Counts bytes or rows that have been read. Fails if a temporary file has failed.
@@ -169,9 +187,9 @@ impl<'a> Collector<'a> {
     /// # Errors
     /// A temporary file cannot be written or read.
     pub fn finish(mut self) -> Result<Records, Error> {
-        for ((what, place), entries) in std::mem::take(&mut self.unknown) {
+        for ((what, place), (entries, damage)) in std::mem::take(&mut self.unknown) {
             self.skip(
-                Damage::None,
+                damage,
                 what,
                 place,
                 format_args!("Muster does not import this kind of data. Entries: {entries}."),

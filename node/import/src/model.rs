@@ -157,8 +157,8 @@ pub struct Account {
     pub is_disabled: bool,
     /// The time of registration.
     pub created: Option<i64>,
-    /// The time of the last logout.
-    pub last_seen: Option<i64>,
+    /// The time of the last logout, and the status text of that logout.
+    pub last_seen: Option<(i64, String)>,
     /// The contacts.
     pub roster: Vec<Contact>,
     /// Subscription requests that the user has not answered.

@@ -162,7 +162,7 @@ impl Source {
                               Openfire's export does not show who is locked out, so disable those accounts yourself.";
                 out.skip(
                     Damage::None,
-                    "any rooms, pubsub services and shared groups",
+                    "any rooms, pubsub services, shared groups and last-seen times",
                     &location,
                     reason,
                 );

@@ -178,7 +178,8 @@ fn dispatch(
         }
         return of_service(table, &fields, out).unwrap_or_else(|| of_user(table, &fields, out));
     } else if !TRANSIENT.contains(&table) {
-        out.unknown(format_args!("table {table}"), "Mnesia", 1);
+        let damage = super::unknown_table_damage(table);
+        out.unsupported(damage, format_args!("table {table}"), "Mnesia", 1);
     }
     Ok(())
 }
@@ -196,7 +197,10 @@ fn of_user(table: &str, fields: &Fields<'_>, out: &mut Collector<'_>) -> Parsed<
             )?,
             _ => Part::password(fields.get("password").text()?),
         },
-        "last_activity" => Part::LastSeen(super::time([0, fields.get("timestamp").integer()?, 0])?),
+        "last_activity" => Part::LastSeen(
+            super::time([0, fields.get("timestamp").integer()?, 0])?,
+            fields.get("status").filled().unwrap_or_default(),
+        ),
         "vcard" => Part::Vcard(fields.get("vcard").to_xml()?),
         "private_storage" => Part::private(key.at(2).text()?, fields.get("xml").to_xml()?),
         "archive_prefs" => super::preferences(
@@ -311,7 +315,9 @@ fn of_service(table: &str, fields: &Fields<'_>, out: &mut Collector<'_>) -> Opti
     };
     let fact = match table {
         "muc_room" => {
-            return Some(address(key).and_then(|room| super::room(room, fields.get("opts"), out)));
+            return Some(
+                address(key).and_then(|room| super::room::read(room, fields.get("opts"), out)),
+            );
         }
         "muc_registered" => nickname(),
         "sr_group" => address(key).map(|key| Fact::Record(super::group(key, fields.get("opts")))),

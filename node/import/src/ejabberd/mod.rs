@@ -4,6 +4,7 @@
 mod compressed;
 mod joins;
 pub mod mnesia;
+mod room;
 pub mod sql;
 mod term;
 
@@ -11,9 +12,8 @@ use crate::account::{self, Part, filled};
 use crate::collector::Collector;
 use crate::input::Parsed;
 use crate::model::{
-    Address, Affiliation, ArchivePreferences, Damage, Form, Group, Record, Request, Room, Subject,
+    Address, Affiliation, ArchivePreferences, Damage, Form, Group, Record, Request,
 };
-use crate::stanzas::set;
 use term::Term;
 
 /// Tables that hold only indexes, caches, or state of the running server.
@@ -36,7 +36,15 @@ pub const TRANSIENT: [&str; 16] = [
     "vcard_search",
 ];
 
-const ROOM: &str = "muc#roomconfig_";
+/// The damage of a table that has no reader. Users miss their subscriptions to rooms, their
+/// channels and their push registrations.
+pub fn unknown_table_damage(table: &str) -> Damage {
+    if matches!(table, "muc_room_subscribers" | "push_session") || table.starts_with("mix_") {
+        Damage::lost("")
+    } else {
+        Damage::None
+    }
+}
 
 /// The damage of a bad record in a table. `owner` is the address or the name that the record shows.
 pub fn table_damage(table: &str, owner: Option<&str>) -> Damage {
@@ -159,129 +167,4 @@ fn node_affiliation(jid: String, word: &str) -> Option<Affiliation> {
         affiliation: word.replace('_', "-"),
         reason: None,
     })
-}
-
-fn room(address: Address, options: &Term<'_>, out: &mut Collector<'_>) -> Parsed<()> {
-    if !matches!(options, Term::List(_)) {
-        return Err("It has no configuration.");
-    }
-    let mut room = Room {
-        address,
-        config: room_config(options),
-        ..Room::default()
-    };
-    for entry in options.get("affiliations").items() {
-        // Old versions have the word without a reason.
-        let word = entry.at(1).items().first().unwrap_or(entry.at(1));
-        let reason = entry.at(1).at(1).filled();
-        match entry.at(0).jid().and_then(|jid| Ok((jid, word.text()?))) {
-            Ok((_, "none")) => {}
-            Ok((jid, word)) => room.affiliations.push(Affiliation {
-                jid,
-                affiliation: word.to_owned(),
-                reason,
-            }),
-            Err(reason) => out.skip(
-                Damage::of(&room.address),
-                "affiliation",
-                &room.address,
-                reason,
-            ),
-        }
-    }
-    // The subject is a binary or a list of `{text, Language, Text}`. Since 23.10, the
-    // author is `{Nick, Jid}`.
-    let subject = options.get("subject");
-    let author = options.get("subject_author");
-    let nick = author.filled().or(author.at(0).filled());
-    room.subject = subject
-        .filled()
-        .or(subject.at(0).at(2).filled())
-        .map(|text| Subject {
-            text,
-            nick,
-            time: None,
-        });
-    room.vcard = options.get("vcard").filled();
-    for (option, what) in [
-        ("subscribers", "MUC/Sub subscriptions"),
-        ("hats_users", "hats"),
-    ] {
-        let entries = options.get(option).items().len();
-        if entries > 0 {
-            out.unknown(what, &room.address, entries as u64);
-        }
-    }
-    if options.get("captcha_protected").is("true") {
-        out.skip(
-            Damage::None,
-            "CAPTCHA of a room",
-            &room.address,
-            "Users enter the room without it.",
-        );
-    }
-    out.record(Record::Room(Box::new(room)), 0);
-    Ok(())
-}
-
-fn room_config(options: &Term<'_>) -> Form {
-    let mut form = Form::new();
-    for (option, field, default) in [
-        ("persistent", "persistentroom", true),
-        ("public", "publicroom", true),
-        ("members_only", "membersonly", false),
-        ("moderated", "moderatedroom", true),
-        ("allow_change_subj", "changesubject", true),
-        ("password_protected", "passwordprotectedroom", false),
-        ("allow_user_invites", "allowinvites", false),
-    ] {
-        let value = options.get(option);
-        set(
-            &mut form,
-            ROOM,
-            field,
-            u8::from(value.is("true") || default && !value.is("false")),
-        );
-    }
-    set(
-        &mut form,
-        ROOM,
-        "whois",
-        if options.get("anonymous").is("false") {
-            "anyone"
-        } else {
-            "moderators"
-        },
-    );
-    match options.get("password").filled() {
-        _ if !options.get("password_protected").is("true") => {}
-        Some(password) => set(&mut form, ROOM, "roomsecret", password),
-        // ejabberd asks for the empty password, and Muster would not ask at all.
-        None => set(&mut form, ROOM, "membersonly", 1),
-    }
-    if options.get("allow_private_messages").is("false") {
-        set(&mut form, ROOM, "allowpm", "none");
-    }
-    for (option, field) in [
-        ("title", "roomname"),
-        ("description", "roomdesc"),
-        ("lang", "lang"),
-        ("max_users", "maxusers"),
-        ("mam", "enablearchiving"),
-        ("logging", "enablelogging"),
-        ("presence_broadcast", "presencebroadcast"),
-        ("allowpm", "allowpm"),
-    ] {
-        form.extend(values(options.get(option)).map(|values| (format!("{ROOM}{field}"), values)));
-    }
-
-    // Muster cannot limit the receivers of visitors' private messages, so visitors send none.
-    let of_visitors = options.get("allow_private_messages_from_visitors");
-    let senders = form.get(&format!("{ROOM}allowpm"));
-    if (of_visitors.is("nobody") || of_visitors.is("moderators"))
-        && senders.is_none_or(|senders| *senders == ["anyone"])
-    {
-        set(&mut form, ROOM, "allowpm", "participants");
-    }
-    form
 }

@@ -160,7 +160,10 @@ impl<'a> Reader<'a> {
                 }
                 credentials(row)?
             }
-            "last" => Part::LastSeen(super::time([0, row.integer("seconds")?, 0])?),
+            "last" => Part::LastSeen(
+                super::time([0, row.integer("seconds")?, 0])?,
+                row.text("state").unwrap_or_default().to_owned(),
+            ),
             "rostergroups" => Part::ContactGroup(owned("jid")?, owned("grp")?),
             "vcard" => Part::Vcard(owned("vcard")?),
             "private_storage" => Part::private(row.text("namespace")?, owned("data")?),
@@ -209,7 +212,7 @@ impl<'a> Reader<'a> {
     fn of_service(&mut self, row: &Row<'_>, domain: &str, out: &mut Collector<'_>) -> Parsed<()> {
         let owned = |column| row.text(column).map(str::to_owned);
         match row.table {
-            "muc_room" => super::room(
+            "muc_room" => super::room::read(
                 Address::new(row.text("name")?, row.text("host")?),
                 &term(row, "opts")?,
                 out,

@@ -172,9 +172,7 @@ pub fn read(
                 (b"list", _, Some(list)) => return read_list(list, owner, path, roots, out),
                 // The files of `mod_http_upload` are found in their directory.
                 (b"list", ..) if store == "http_upload" => {}
-                (b"dat" | b"list", ..) => {
-                    out.unknown(format_args!("store {store}"), &owner.domain, 1)
-                }
+                (b"dat" | b"list", ..) => super::unknown_store(store, &owner.domain, out),
                 _ => out.skip(
                     Damage::None,
                     "file",

@@ -10,6 +10,29 @@ use crate::stanzas::{self, set};
 const ROOM: &str = "muc#roomconfig_";
 const NODE: &str = "pubsub#";
 
+/// The keys of a room's configuration that the import reads. The report names all others.
+const ROOM_KEYS: [&str; 19] = [
+    "allow_member_invites",
+    "allow_pm",
+    "archiving",
+    "changesubject",
+    "description",
+    "hidden",
+    "history_length",
+    "language",
+    "members_only",
+    "moderated",
+    "name",
+    "occupant_id_salt",
+    "password",
+    "persistent",
+    "presence_broadcast",
+    "subject",
+    "subject_from",
+    "subject_time",
+    "whois",
+];
+
 /// The values of a form field. Returns `None` for nil.
 fn values(value: &Value<'_>) -> Option<Vec<String>> {
     Some(match value {
@@ -57,6 +80,15 @@ pub fn room(address: &Address, frozen: &Value<'_>, out: &mut Collector<'_>) -> P
         config: room_config(data),
         ..Room::default()
     };
+    let senders = private_senders(data).unwrap_or_else(|| {
+        let reason = "Muster lacks its value, so only moderators can send private messages.";
+        out.skip(Damage::None, "setting allow_pm", address, reason);
+        "moderators"
+    });
+    set(&mut room.config, ROOM, "allowpm", senders);
+    for key in data.keys().filter(|key| !ROOM_KEYS.contains(&key.as_str())) {
+        out.unknown(format_args!("room setting {key}"), &address.domain, 1);
+    }
     // Before 0.11, the affiliations had a table of their own.
     room.affiliations = [frozen, frozen.get("_affiliations")]
         .into_iter()
@@ -68,7 +100,7 @@ pub fn room(address: &Address, frozen: &Value<'_>, out: &mut Collector<'_>) -> P
             filled(details.get("reserved_nickname").text()).map(|nick| (jid.to_string(), nick)),
         );
         if details.get("hats").entries().next().is_some() {
-            out.unknown("hats", address, 1);
+            out.unsupported(Damage::lost(address), "hats", address, 1);
         }
         reasons.extend(filled(details.get("reason").text()).map(|reason| (jid, reason)));
     }
@@ -86,6 +118,19 @@ pub fn room(address: &Address, frozen: &Value<'_>, out: &mut Collector<'_>) -> P
     room.occupant_id_salt = filled(data.get("occupant_id_salt").text());
     out.record(Record::Room(Box::new(room)), 0);
     Ok(())
+}
+
+/// The value of `muc#roomconfig_allowpm`. Prosody 13 names the lowest role, and its earlier
+/// module has other words. `None`: the form has no such value.
+fn private_senders(data: &Value<'_>) -> Option<&'static str> {
+    Some(match data.get("allow_pm").text().unwrap_or("visitor") {
+        "visitor" | "everyone" | "anyone" => "anyone",
+        "affiliated" | "members" if data.get("members_only").is_true() => "anyone",
+        "participant" | "participants" => "participants",
+        "moderator" | "moderators" => "moderators",
+        "none" => "none",
+        _ => return None,
+    })
 }
 
 fn room_config(data: &Value<'_>) -> Form {
@@ -122,7 +167,6 @@ fn room_config(data: &Value<'_>) -> Form {
         ("archiving", "enablearchiving"),
         ("history_length", "historylength"),
         ("presence_broadcast", "presencebroadcast"),
-        ("allow_pm", "allowpm"),
     ] {
         form.extend(values(data.get(key)).map(|values| (format!("{ROOM}{field}"), values)));
     }

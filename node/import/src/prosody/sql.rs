@@ -99,7 +99,7 @@ impl<'a> Reader<'a> {
                     .map(|reason| (list.damage(&owner), list.describe(&owner), reason))
             }
             _ => {
-                out.unknown(format_args!("store {store}"), host, 1);
+                super::unknown_store(&store, &host, out);
                 return Ok(());
             }
         };

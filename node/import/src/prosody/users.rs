@@ -45,8 +45,9 @@ pub fn details(owner: &Address, data: &Value<'_>, out: &mut Collector<'_>) -> Pa
         .or(time(data.get("created")))
         .map(Part::Created);
     let last_seen = time(data.get("timestamp"))
-        .or(time(data.get("logout").get("timestamp")))
-        .map(Part::LastSeen);
+        .max(time(data.get("login").get("timestamp")))
+        .max(time(data.get("logout").get("timestamp")))
+        .map(|time| Part::LastSeen(time, String::new()));
     let disabled = data.get("disabled").is_true().then_some(Part::Disabled);
     for part in [created, last_seen, disabled].into_iter().flatten() {
         out.part(owner, part);

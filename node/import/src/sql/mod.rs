@@ -313,7 +313,8 @@ impl Database {
     ) -> Result<(), Error> {
         let unknown = |table: &str, rows, out: &mut Collector<'_>| {
             if rows > 0 && !table.starts_with("sqlite_") && !ejabberd::TRANSIENT.contains(&table) {
-                out.unknown(format_args!("table {table}"), &self.location, rows);
+                let damage = ejabberd::unknown_table_damage(table);
+                out.unsupported(damage, format_args!("table {table}"), &self.location, rows);
             }
         };
         let mut visit = |event: Event<'_>, out: &mut Collector<'_>| {

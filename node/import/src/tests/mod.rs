@@ -6,6 +6,7 @@ mod databases;
 mod encodings;
 mod hostile;
 mod linear;
+mod rooms;
 mod versions;
 
 use std::fs;

@@ -136,6 +136,9 @@ fn writes_of(address: &BareJid, change: Change<'_>, before: Option<Vec<u8>>) -> 
 impl Import<'_> {
     /// Imports an account with its contacts and its small data.
     pub(super) async fn account(&self, mut account: Account) -> Result {
+        if self.take_room_vcard(&account)? {
+            return Ok(());
+        }
         let address = match self.hosted(&account.address, HostKind::Users) {
             Ok(address) if self.owner(&address).is_none() => address,
             Ok(_) => {

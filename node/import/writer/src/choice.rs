@@ -2,6 +2,7 @@
 
 use jid::BareJid;
 use muster_import::Address;
+use muster_proto::options::HostKind;
 
 use super::Import;
 use super::parts::Part;
@@ -10,6 +11,17 @@ impl Import<'_> {
     /// Whether the run includes an address or a host. The choice of a domain includes its services.
     pub(super) fn is_chosen(&self, address: &BareJid) -> bool {
         self.settings.only.is_empty() || self.choices_of(address).next().is_some()
+    }
+
+    /// Whether a run without any account is a mistake. The operator can choose only rooms and
+    /// services, or choose the addresses that the run should remove.
+    pub(super) fn expects_accounts(&self) -> bool {
+        let only = &self.settings.only;
+        let is_of_service = |choice: &BareJid| {
+            let host = self.options().host(choice.domain().as_str());
+            matches!(host, Some(HostKind::Rooms | HostKind::PubSub))
+        };
+        only.is_empty() || !self.settings.removes_missing && !only.iter().all(is_of_service)
     }
 
     /// Whether the run can include the data of an owner, as a reader names it. A name without a

@@ -1,15 +1,17 @@
 //! The small data of an account: contacts, subscription requests, the block list,
-//! preferences and private XML.
+//! preferences, private XML and the last logout.
 
 use futures_util::future::try_join_all;
 use jid::{BareJid, Jid};
 use muster_features::account::import as stored;
+use muster_features::account::last_activity::LastLogout;
 use muster_import::{Account, ArchivePreferences, Contact, Request};
 use muster_proto::accounts::{records, references};
+use muster_proto::hooks::{FEATURES, State};
 use muster_proto::session::Item;
 use muster_proto::session::roster::REQUESTS;
 use muster_proto::stanza::PresenceType;
-use muster_proto::store::Write;
+use muster_proto::store::{Codec, Write};
 use muster_proto::xml::{Build, el};
 use muster_proto::{Stanza, ns};
 
@@ -21,6 +23,9 @@ use super::{CONCURRENT_MAX, Import, Refusal, Result, convert};
 
 /// The bytes of spooled contacts after which the writes go to the store.
 const BATCH_BYTES_MAX: usize = 1 << 20;
+
+/// The number of characters that are kept of the status text of a logout.
+const STATUS_CHARS_MAX: usize = 1_024;
 
 const NO_SUBSCRIPTION: &str = "There is no such account. The contact stays without it, because a later user of that name must not inherit it.";
 
@@ -41,6 +46,19 @@ fn request_write(account: &BareJid, from: &BareJid, request: &Request) -> Write 
         presence.push(&child);
     }
     REQUESTS.set(account, from, &presence)
+}
+
+/// The write of the last logout (XEP-0012).
+fn logout_write(account: &BareJid, time: i64, status: &str) -> Option<Write> {
+    let is_xml = |char: &char| matches!(char, '\t' | '\n' | ' '..='\u{fffd}' | '\u{10000}'..);
+    let status = String::from_iter(status.chars().filter(is_xml).take(STATUS_CHARS_MAX));
+    let logout = serde_json::json!({ "at": convert::time(time).0 / 1_000, "status": status });
+    let logout: LastLogout = serde_json::from_value(logout).ok()?;
+    Some(
+        FEATURES
+            .with(Codec::JSON)
+            .set(account, LastLogout::NAME, &logout),
+    )
 }
 
 impl Import<'_> {
@@ -227,6 +245,14 @@ impl Import<'_> {
                 "",
                 vec![stored::preferences(address, default, always, never)],
             );
+        }
+        if let Some((time, status)) = &account.last_seen {
+            let write = logout_write(address, *time, status);
+            units.add(Kind::LastSeen, "", Vec::from_iter(write));
+        }
+        if account.created.is_some() {
+            self.report
+                .warn("The dates on which the accounts were registered are left out.".into());
         }
         let mut bookmarks = None;
         for text in std::mem::take(&mut account.private) {

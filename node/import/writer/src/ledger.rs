@@ -310,8 +310,8 @@ impl Import<'_> {
                 .iter()
                 .filter_map(|it| Location::of(it, address))
                 .collect();
-            let new =
-                (!places.is_empty()).then(|| Unit(kind, format, places.into_iter().collect()));
+            let new = (!places.is_empty())
+                .then(|| Unit(kind.stored(), format, places.into_iter().collect()));
             let old = section.get(&name);
             let outcome = match (old, &new) {
                 (Some(old), Some(new)) if old.2 == new.2 => Outcome::Unchanged,

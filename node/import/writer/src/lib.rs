@@ -79,6 +79,12 @@ pub enum ImportError {
         "the source is damaged, so nothing was written. {0} Get a complete copy, or add --allow-damaged to import what can be read"
     )]
     Damaged(String),
+    /// The run would import no account, so the source or the choice is probably wrong.
+    #[error(
+        "no account was found, so nothing was written. Check the source and --only. If the old server had no passwords, \
+         configure the domain's directory first. To import only rooms, name their service with --only"
+    )]
+    NoAccount,
     /// The command cannot continue now, for example because another one uses the store. The
     /// text says what to do.
     #[error("{0}")]
@@ -166,6 +172,8 @@ struct Import<'a> {
     owners: RefCell<HashMap<BareJid, Owner>>,
     /// The accounts of the source whose address is a second spelling of another account's.
     namesakes: RefCell<BTreeSet<Address>>,
+    /// The vCards that the source has as those of accounts, although they belong to rooms.
+    room_vcards: RefCell<HashMap<BareJid, spool::Position>>,
     /// The domains and services that the source has data for.
     hosts: RefCell<BTreeSet<String>>,
     /// The members of [`Settings::only`] that the source has data for.
@@ -218,6 +226,7 @@ pub async fn run(
         owners,
         hosts,
         namesakes: RefCell::default(),
+        room_vcards: RefCell::default(),
         displayed: RefCell::default(),
         found_choices: RefCell::default(),
         removed: RefCell::default(),
@@ -238,6 +247,7 @@ impl Import<'_> {
     async fn work(&self, mut chunks: Receiver<Result<Chunk>>) -> Result {
         let mut archives = messages::Archives::default();
         let mut has_begun = false;
+        let mut needs_account = self.expects_accounts();
         let mut held = Some(quota::HeldChunks::default());
         let progress =
             |Progress { done, total }| self.target.set_progress("importing", done, total);
@@ -260,6 +270,12 @@ impl Import<'_> {
             has_begun |= !parts.is_empty();
 
             parts.retain(|part| self.includes(part));
+            // Accounts precede all other records. A damaged source has its own error and option.
+            needs_account &= !self.is_damaged.get() && !parts.iter().any(|it| self.is_user(it));
+            if needs_account && (is_last || parts.iter().any(|it| !matches!(it, Part::Account(_))))
+            {
+                return Err(ImportError::NoAccount);
+            }
             if let Some(first_chunks) = &mut held {
                 parts = first_chunks.hold(self, parts, position)?;
                 if parts.is_empty() && !is_last {
@@ -303,6 +319,11 @@ impl Import<'_> {
             ));
         }
         Ok(())
+    }
+
+    /// Whether this is the account of a user, and not only data under a name without a login.
+    fn is_user(&self, part: &Part) -> bool {
+        matches!(part, Part::Account(it) if it.credentials.is_some() || self.has_sources(&it.address.domain))
     }
 
     /// Refuses a source that lacks an unknown part, because any account could be incomplete.

@@ -22,6 +22,7 @@ pub(super) enum Kind {
     Preferences,
     Private,
     Profile,
+    LastSeen,
     Bookmarks,
     PepNode,
     Archived,
@@ -47,6 +48,14 @@ pub(super) enum Outcome {
 }
 
 impl Kind {
+    /// The kind that a ledger stores. Version 0.1.0 cannot read a ledger with [`Self::LastSeen`].
+    pub fn stored(self) -> Self {
+        match self {
+            Self::LastSeen => Self::Profile,
+            other => other,
+        }
+    }
+
     /// The name of one unit. Ledgers store it, so it never changes.
     pub fn singular(self) -> &'static str {
         match self {
@@ -57,6 +66,7 @@ impl Kind {
             Self::Preferences => "archive preference",
             Self::Private => "private XML element",
             Self::Profile => "profile",
+            Self::LastSeen => "last-seen time",
             Self::Bookmarks => "older bookmark list",
             Self::PepNode => "PEP node",
             Self::Archived => "archived message",

@@ -3,14 +3,14 @@
 use data_encoding::HEXLOWER;
 use jid::{BareJid, Jid};
 use muster_features::room::room_avatar;
-use muster_import::Room;
+use muster_import::{Account, Form, Room};
 use muster_proto::accounts::references;
 use muster_proto::hooks::FEATURES;
 use muster_proto::options::HostKind;
 use muster_proto::room::ROOM;
 use muster_proto::room::affiliations::{Affiliation, Entry};
 use muster_proto::room::import::ImportedRoom;
-use muster_proto::store::Write;
+use muster_proto::store::{Codec, Write};
 
 use super::ledger::{self, Units};
 use super::mechanisms::keep_spelling;
@@ -21,9 +21,83 @@ use super::{Import, Refusal, Result, convert};
 /// one with its address.
 pub(super) const SECRET: &str = "secret";
 
+/// The values of a field of a room's configuration. `name` lacks the common prefix.
+fn field<'a>(config: &'a Form, name: &str) -> Option<&'a [String]> {
+    config
+        .get(&format!("muc#roomconfig_{name}"))
+        .map(Vec::as_slice)
+}
+
+fn has_value(config: &Form, name: &str, value: &str) -> bool {
+    field(config, name).is_some_and(|values| values.iter().any(|it| it == value))
+}
+
+/// The fields that a room accepts without following them, each with the reason for the report.
+fn ignored_fields(config: &Form) -> impl Iterator<Item = (&'static str, &'static str)> {
+    let has = |name, value| has_value(config, name, value);
+    [
+        (
+            "enablearchiving",
+            has("enablearchiving", "0"),
+            "The old server did not archive the room's messages, and Muster does.",
+        ),
+        (
+            "enablelogging",
+            has("enablelogging", "1"),
+            "Muster publishes no logs of rooms.",
+        ),
+        (
+            "allowinvites",
+            has("allowinvites", "0") && has("membersonly", "0"),
+            "In Muster, each occupant can invite others to a room that is not members-only.",
+        ),
+        (
+            "presencebroadcast",
+            field(config, "presencebroadcast").is_some_and(<[String]>::is_empty),
+            "Muster cannot hide the presence of all roles, so it shows them all.",
+        ),
+        (
+            "presencebroadcast",
+            has("presencebroadcast", "none"),
+            "Muster sends no presence for absent members.",
+        ),
+    ]
+    .into_iter()
+    .filter_map(|(name, is_ignored, reason)| is_ignored.then_some((name, reason)))
+}
+
+/// The write that lets a member write without joining, like a member whom the API has added.
+///
+/// The room manages each member who has a list in its state `nicknames`. The list starts empty, so
+/// the import takes no nickname from another user. The room fills it when the member joins or writes.
+fn nickname_list_write(room: &BareJid, member: &BareJid) -> Write {
+    let name = format!("nicknames\n{member}");
+    FEATURES
+        .with(Codec::<Vec<String>>::JSON)
+        .set(room, name.as_str(), &Vec::new())
+}
+
 impl Import<'_> {
+    /// Keeps the vCard of an account whose address is that of a room, and returns whether it is one.
+    /// Prosody 13 stores the avatars of rooms like the vCards of users.
+    pub(super) fn take_room_vcard(&self, account: &Account) -> Result<bool> {
+        let is_room = account.credentials.is_none()
+            && account.vcard.is_some()
+            && self.options().host(&account.address.domain) == Some(HostKind::Rooms);
+        if !is_room {
+            return Ok(false);
+        }
+        let Ok(room) = BareJid::of(&account.address.name, &account.address.domain) else {
+            return Ok(false);
+        };
+
+        let position = self.spool.borrow_mut().push(&account.vcard)?;
+        self.room_vcards.borrow_mut().insert(room, position);
+        Ok(true)
+    }
+
     /// Imports a room without its messages.
-    pub(super) async fn room(&self, source: Room) -> Result {
+    pub(super) async fn room(&self, mut source: Room) -> Result {
         let address = match self.hosted(&source.address, HostKind::Rooms) {
             Ok(address) => address,
             Err(reason) => {
@@ -61,6 +135,13 @@ impl Import<'_> {
             self.refuse(Kind::Room, &address, reason);
             return Ok(());
         }
+        for (name, reason) in ignored_fields(&source.config) {
+            self.report.detail(
+                format_args!("setting muc#roomconfig_{name}"),
+                &address,
+                reason,
+            );
+        }
         let mut writes = vec![];
         if is_new {
             let domain = self
@@ -77,6 +158,9 @@ impl Import<'_> {
                 ledger::write(address.as_str(), SECRET, &secret),
             ];
         }
+        let position = self.room_vcards.borrow_mut().remove(&address);
+        let vcard: Option<String> = self.spool.borrow().read(position)?;
+        source.vcard = vcard.or(source.vcard);
         let units = self.room_units(&mut room, &source).await?;
         self.update_owner(&address, |owner| {
             (owner.is_new, owner.room) = (is_new, Some((secret.into(), room.is_anonymous())))
@@ -142,6 +226,8 @@ impl Import<'_> {
             |(jid, nick): &(String, String)| Some((Jid::new(jid).ok()?.into_bare(), nick.clone()));
         let mut nicknames: std::collections::BTreeMap<_, _> =
             source.nicknames.iter().filter_map(prepare).collect();
+        // Only a private room has members who write from outside.
+        let is_private = !room.is_anonymous() || has_value(&source.config, "membersonly", "1");
         let mut owners = Vec::<BareJid>::new();
         for muster_import::Affiliation {
             jid,
@@ -150,9 +236,8 @@ impl Import<'_> {
         } in &source.affiliations
         {
             let Some(affiliation) = Affiliation::parse(affiliation) else {
-                self.report.left_out(
+                self.report.lost(
                     Kind::Affiliation,
-                    1,
                     format_args!("{address}, {jid}"),
                     "It is not known.",
                 );
@@ -178,9 +263,17 @@ impl Import<'_> {
                 &user,
                 room.affiliation_writes(&user, &entry),
             );
-            let is_local_owner =
-                affiliation == Affiliation::Owner && references::is_local(&user, self.options());
-            owners.extend(is_local_owner.then_some(user));
+            let is_local = references::is_local(&user, self.options());
+            // The list is a unit of its own, so that a chosen nickname does not hold up a later ban.
+            if is_private && is_local && user.node().is_some() && affiliation >= Affiliation::Member
+            {
+                units.add(
+                    Kind::RoomPart,
+                    format_args!("nicknames of {user}"),
+                    vec![nickname_list_write(&address, &user)],
+                );
+            }
+            owners.extend((is_local && affiliation == Affiliation::Owner).then_some(user));
         }
         for user in nicknames.keys() {
             self.report.detail(

@@ -1,6 +1,7 @@
 //! `muster import` beside running nodes. `tests/import` checks the data of real servers.
 
 mod access;
+mod behaviour;
 mod requests;
 
 use std::fmt::Write as _;
@@ -39,6 +40,8 @@ const PASSWORD: &str = "wherefore-1";
 const USERS: usize = 300;
 /// The number of archived messages of each account.
 const MESSAGES: u64 = 5;
+/// The option for a source without accounts.
+const ONLY_ROOMS: &str = "--only=conference.montague.lit";
 /// The text of the error for an address in maintenance.
 const OUT_OF_SERVICE: &str = "being imported or restored";
 
@@ -786,11 +789,11 @@ fn an_import_or_a_restore_that_exceeds_a_quota_writes_nothing() {
     let rooms = server.prosody_rooms(&["hall", "garden"]);
     set_quota("quota.rooms_max=1");
     assert_refused(
-        &["import", text(&rooms)],
+        &["import", text(&rooms), ONLY_ROOMS],
         "has 0 rooms and would get 2 more, but its quota is 1",
     );
     set_quota("quota.rooms_max=2");
-    server.scene.says(&["import", text(&rooms)], "");
+    server.scene.says(&["import", text(&rooms), ONLY_ROOMS], "");
 
     let backup = server.back_up();
     server.scene.says(&["room", "remove", &hall], "");
@@ -916,13 +919,12 @@ fn a_site_claims_its_new_names_and_leaves_out_those_of_another_site() {
     );
 
     let hall = format!("hall@conference.{DOMAIN}");
-    branch
-        .scene
-        .says(&["import", text(&branch.prosody_rooms(&["hall"]))], "");
-    let report = primary.scene.says(
-        &["import", text(&primary.prosody_rooms(&["hall", "garden"]))],
-        "",
-    );
+    let import_rooms = |server: &Server, names: &[&str]| {
+        let rooms = server.prosody_rooms(names);
+        server.scene.says(&["import", text(&rooms), ONLY_ROOMS], "")
+    };
+    import_rooms(&branch, &["hall"]);
+    let report = import_rooms(&primary, &["hall", "garden"]);
     assert!(report.contains(ELSEWHERE), "{report}");
     assert!(
         branch.read(ROOM.raw().get(&hall)).is_some()

@@ -8,7 +8,7 @@ use super::*;
 
 impl Server {
     /// A stopped node that serves [`DOMAIN`].
-    fn of_customer() -> Self {
+    pub(super) fn of_customer() -> Self {
         let server = Self::new(Scene::new(""));
         server
             .scene
@@ -95,9 +95,12 @@ fn groups_see_each_other_only_if_both_did() {
         )
     };
     let views = [("board", "cooks"), ("cooks", "guards"), ("guards", "cooks")];
+    let user = format!(
+        "INSERT INTO users (username, server_host, password) VALUES ('bo', '{DOMAIN}', '{PASSWORD}');\n"
+    );
     let dump = server
         .scene
-        .file("old.sql", &String::from_iter(views.map(row)));
+        .file("old.sql", &(user + &String::from_iter(views.map(row))));
 
     let report = server.scene.says(&["import", text(&dump)], "");
 

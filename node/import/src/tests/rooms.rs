@@ -1,0 +1,126 @@
+//! Each option of a room keeps its effect, or the report names it.
+
+use super::*;
+
+fn of_ejabberd(options: &str) -> Contents {
+    let dump = format!(
+        "{{tables,[]}}.\n{{muc_room,{{<<\"hall\">>,<<\"rooms.a.example\">>}},[{options}]}}.\n"
+    );
+    Contents::of(directory(&[("dump", &dump)]).path())
+}
+
+fn of_prosody(options: &str) -> Contents {
+    let room = format!("return {{ _data = {{ persistent = true; {options} }} }};");
+    let files = [
+        (
+            "a%2eexample/accounts/ada.dat",
+            "return { password = 'pw' };",
+        ),
+        ("rooms%2ea%2eexample/config/hall.dat", &room),
+    ];
+    Contents::of(directory(&files).path())
+}
+
+impl Contents {
+    fn room_field(&self, name: &str) -> &str {
+        &all!(self, Room)[0].config[&format!("muc#roomconfig_{name}")][0]
+    }
+
+    fn losses(&self) -> Vec<&str> {
+        let lost = all!(self, Skipped)
+            .into_iter()
+            .filter(|it| it.damage != Damage::None);
+        let mut losses: Vec<_> = lost.map(|it| it.what.as_str()).collect();
+        losses.sort_unstable();
+        losses
+    }
+}
+
+#[test]
+fn a_room_of_ejabberd_is_moderated_only_if_strangers_had_no_voice() {
+    for (options, expected) in [
+        ("{title,<<>>}", "0"),
+        ("{moderated,true},{members_by_default,true}", "0"),
+        ("{moderated,false},{members_by_default,false}", "0"),
+        ("{moderated,true},{members_by_default,false}", "1"),
+        ("{members_by_default,false}", "1"),
+    ] {
+        assert_eq!(
+            of_ejabberd(options).room_field("moderatedroom"),
+            expected,
+            "{options}"
+        );
+    }
+}
+
+#[test]
+fn each_form_of_an_affiliation_of_ejabberd_is_read() {
+    let contents = of_ejabberd(
+        r#"{affiliations,[{{<<"a">>,<<"a.example">>,<<>>},owner},
+            {{<<"b">>,<<"a.example">>,<<>>},{member,<<"friend">>}},
+            {{<<"c">>,<<"a.example">>,<<>>},{affiliation,outcast,<<"spam">>,undefined,#{}}}]}"#,
+    );
+
+    let found = all!(contents, Room)[0]
+        .affiliations
+        .iter()
+        .map(|it| (it.affiliation.as_str(), it.reason.as_deref()));
+    assert_eq!(
+        Vec::from_iter(found),
+        [
+            ("owner", None),
+            ("member", Some("friend")),
+            ("outcast", Some("spam"))
+        ]
+    );
+}
+
+#[test]
+fn the_options_of_ejabberd_that_muster_lacks_are_reported() {
+    let contents = of_ejabberd(
+        r#"{allow_query_users,false},{allow_visitor_status,true},{captcha_protected,true},
+           {pubsub,<<"xmpp:pubsub.a.example">>},{hats_defs,[]},{mods,[]},{future,7}"#,
+    );
+
+    contents.assert_skipped(&[
+        "setting allow_query_users",
+        "setting captcha_protected",
+        "setting pubsub",
+        "setting future",
+    ]);
+    assert!(contents.losses().is_empty());
+}
+
+#[test]
+fn subscriptions_and_lasting_roles_of_ejabberd_are_losses() {
+    let roles = r#"{roles,[{{<<"loud">>,<<"a.example">>,<<>>},visitor},{{<<"calm">>,<<"a.example">>,<<>>},participant}]}"#;
+
+    let contents = of_ejabberd(&format!("{roles},{{subscribers,[{{jid,<<>>,[]}}]}}"));
+    assert_eq!(
+        contents.losses(),
+        ["MUC/Sub subscriptions", "role visitor of loud@a.example"]
+    );
+
+    let contents = of_ejabberd(&format!("{roles},{{members_by_default,false}}"));
+    assert_eq!(contents.losses(), ["role participant of calm@a.example"]);
+
+    of_ejabberd(&format!("{roles},{{moderated,false}}")).assert_skipped(&[]);
+}
+
+#[test]
+fn a_room_of_prosody_allows_no_more_private_messages_than_before() {
+    for (options, expected) in [
+        ("", "anyone"),
+        ("allow_pm = 'participant';", "participants"),
+        ("allow_pm = 'moderator';", "moderators"),
+        ("allow_pm = 'affiliated'; members_only = true;", "anyone"),
+    ] {
+        let contents = of_prosody(options);
+        assert_eq!(contents.room_field("allowpm"), expected, "{options}");
+        contents.assert_skipped(&[]);
+    }
+
+    let contents = of_prosody("allow_pm = 'affiliated'; allow_modpm = true; logging = false;");
+    assert_eq!(contents.room_field("allowpm"), "moderators");
+    contents.assert_skipped(&["setting allow_pm", "setting allow_modpm"]);
+}
