@@ -108,7 +108,8 @@ pub(super) fn run(options: &Export) -> Result<(), Failure> {
     } else if path.extension().is_some_and(|extension| extension == "xml") {
         write_atomically(path, |file| document(file))?;
         let hint = if options.ejabberd {
-            "Import it with `ejabberdctl import_piefxis`."
+            "Import it with `ejabberdctl import_piefxis`, which stops at the first account that ejabberd already has. \
+             The manual's page on imports shows the way back to such a server."
         } else {
             "Prosody needs a directory in place of one document."
         };
@@ -118,7 +119,8 @@ pub(super) fn run(options: &Export) -> Result<(), Failure> {
             block_on(export.write_files(directory))?.map_err(failed)
         })?;
         format!(
-            "{} is complete. For Prosody, copy its files to /var/lib/prosody, and run `prosody-migrator --keep-going --config /var/lib/prosody/{MIGRATOR_FILE}`.",
+            "{} is complete. For Prosody, copy its files to /var/lib/prosody, and run `prosody-migrator --keep-going --config /var/lib/prosody/{MIGRATOR_FILE}`. \
+             If Prosody has these accounts, move its archives away first, or it gets each message twice.",
             path.display()
         )
     };
