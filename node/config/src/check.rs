@@ -13,6 +13,7 @@ use openssl::x509::X509;
 use super::calls;
 use super::error::ConfigErrors;
 use super::key_file;
+use super::paths;
 use super::peers;
 use super::proxies;
 use super::receivers;
@@ -147,6 +148,7 @@ fn listeners(sections: &Sections, errors: &mut ConfigErrors) {
         }
         if listener.kind == Kind::Http {
             http(listener, &path, in_clear, errors);
+            paths::check(listener, &path, errors);
         }
         keys_of_kind(listener, &path, errors);
         proxies::check(listener, &path, errors);
@@ -190,7 +192,17 @@ fn overlap(one: &Listener, other: &Listener) -> bool {
 /// Checks the keys that only some kinds of listeners have.
 fn keys_of_kind(listener: &Listener, path: &str, errors: &mut ConfigErrors) {
     const KEYS: [(&[&str], &[Kind]); 3] = [
-        (&["serves", "hosts", "origins", "websockets"], &[Kind::Http]),
+        (
+            &[
+                "serves",
+                "hosts",
+                "origins",
+                "websockets",
+                "websocket_paths",
+                "bosh_paths",
+            ],
+            &[Kind::Http],
+        ),
         (&["connections_max", "threads"], &[Kind::Http, Kind::Upload]),
         (
             &["tls", "proxies", "proxy_protocol"],

@@ -24,6 +24,7 @@ mod load;
 pub mod mistakes;
 mod node_id;
 mod origin;
+pub mod paths;
 mod peers;
 mod proxies;
 pub mod push;

@@ -149,6 +149,10 @@ muster_proto::with_defaults! {
         pub origins: Vec<String>,
         /// The WebSocket URLs of other nodes, to which the web chat fails over. Only for HTTP.
         pub websockets: Vec<String>,
+        /// Further [paths](crate::paths) of XMPP over WebSocket. Only for HTTP.
+        pub websocket_paths: Vec<String>,
+        /// Further [paths](crate::paths) of BOSH. Only for HTTP.
+        pub bosh_paths: Vec<String>,
     }
 }
 

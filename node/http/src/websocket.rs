@@ -19,10 +19,10 @@ use super::clients::Refusal;
 use super::connection::Connection;
 use super::listener::{HttpListener, header_text};
 use super::server::Content;
-use muster_config::Service;
+use muster_config::{Service, paths};
 
-/// The path of the endpoint.
-pub const PATH: &str = "/xmpp-websocket";
+/// The standard path of the endpoint.
+pub const PATH: &str = paths::WEBSOCKET;
 /// The subprotocol (RFC 7395 §3.1).
 const XMPP: &str = "xmpp";
 /// The constant that is appended to the key of a handshake before hashing (RFC 6455 §1.3).
@@ -82,7 +82,9 @@ async fn refuse(mut connection: Connection, (status, why): Refusal) -> io::Resul
 /// The response that completes the handshake, or the reason to refuse it.
 fn accept(head: &RequestHead, listener: &HttpListener) -> Result<String, Refusal> {
     let headers = head.headers();
-    if head.uri.path() != PATH || !listener.serves(Service::Websocket) {
+    let is_further_path = paths::covers(&listener.settings.websocket_paths, head.uri.path());
+    let is_endpoint = is_further_path || head.uri.path() == PATH;
+    if !is_endpoint || !listener.serves(Service::Websocket) {
         return Err(NOT_HERE);
     }
     if !listener.allows_host(head) {
@@ -106,12 +108,18 @@ fn accept(head: &RequestHead, listener: &HttpListener) -> Result<String, Refusal
     let mut offered = headers
         .get_all(SEC_WEBSOCKET_PROTOCOL)
         .filter_map(|value| value.to_str().ok());
-    if !offered.any(|value| value.split(',').any(|protocol| protocol.trim() == XMPP)) {
+    let protocol = if offered.any(|value| value.split(',').any(|name| name.trim() == XMPP)) {
+        format!("sec-websocket-protocol: {XMPP}\r\n")
+    } else if is_further_path && !headers.contains_key(SEC_WEBSOCKET_PROTOCOL) {
+        // ejabberd accepts an app that offers no subprotocol. The response must then name none
+        // (RFC 6455 §4.1).
+        String::new()
+    } else {
         return Err((
             StatusCode::BAD_REQUEST,
             "the WebSocket must offer the subprotocol xmpp",
         ));
-    }
+    };
     let key = header_text(headers, SEC_WEBSOCKET_KEY)
         .filter(|key| STANDARD.decode(key).is_ok_and(|key| key.len() == 16));
     let Some(key) = key else {
@@ -120,7 +128,7 @@ fn accept(head: &RequestHead, listener: &HttpListener) -> Result<String, Refusal
     let hash = openssl::sha::sha1(format!("{key}{GUID}").as_bytes());
     Ok(format!(
         "HTTP/1.1 101 Switching Protocols\r\nupgrade: websocket\r\nconnection: Upgrade\r\n\
-         sec-websocket-accept: {}\r\nsec-websocket-protocol: {XMPP}\r\n\r\n",
+         sec-websocket-accept: {}\r\n{protocol}\r\n",
         STANDARD.encode(hash)
     ))
 }

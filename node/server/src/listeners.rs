@@ -110,6 +110,9 @@ fn app(
 }
 
 /// The routes that also serve the requests of other sites.
+///
+/// [`muster_config::paths`] lists the paths of all services, so that no further path of BOSH hides
+/// a page.
 pub fn routes(app: &mut ServiceConfig, listener: &HttpListener, node: &Arc<NodeState>) {
     node.provide(app);
 
@@ -124,7 +127,7 @@ pub fn routes(app: &mut ServiceConfig, listener: &HttpListener, node: &Arc<NodeS
         muster_api::routes(app, crate::api::all());
     }
     if listener.serves(Service::Bosh) {
-        bosh::routes(app, node.clone());
+        bosh::routes(app, listener, node.clone());
     }
     muster_pages::routes(app, listener, &node.shared.stored_domains.config);
 }

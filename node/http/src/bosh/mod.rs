@@ -17,15 +17,16 @@ use std::task::{Context, Poll};
 
 use actix_web::http::header::{
     ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN,
-    CONTENT_LENGTH, CONTENT_TYPE, ORIGIN, VARY,
+    ACCESS_CONTROL_MAX_AGE, CONTENT_LENGTH, CONTENT_TYPE, ORIGIN, VARY,
 };
 use actix_web::http::{Method, StatusCode};
 use actix_web::web::{self, Data, Payload, ServiceConfig};
-use actix_web::{HttpRequest, HttpResponse, HttpResponseBuilder};
+use actix_web::{HttpRequest, HttpResponse, HttpResponseBuilder, guard};
 use data_encoding::HEXLOWER;
 use futures_util::StreamExt;
 use muster_actors::{AcceptedStream, KeyedSemaphore, LoginTurn, PermitHolder};
 use muster_cluster::simulation::Pipe;
+use muster_config::paths;
 use muster_proto::options::Limits;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf};
@@ -40,8 +41,11 @@ use session::{BoshSession, Request};
 
 // queue: Requests of a BOSH session | {QUEUED_REQUESTS_MAX} | by `rid` | – | Further requests wait in their connections.
 
-/// The path of the endpoint.
-pub const PATH: &str = "/http-bind";
+/// The standard path of the endpoint.
+pub const PATH: &str = paths::BOSH;
+/// The time for which a browser may reuse the answer to a preflight request, in seconds. The
+/// default is five. The node still checks the origin of each request.
+const PREFLIGHT_SECONDS: u32 = 7_200;
 /// The capacity of the pipe between a session and its stream in each direction, in bytes.
 const PIPE_BYTES: usize = 16 * 1024;
 /// The capacity of a session's request queue.
@@ -113,12 +117,26 @@ impl Sessions {
     }
 }
 
-/// The route of the endpoint.
-pub fn routes(app: &mut ServiceConfig, backend: Arc<dyn Backend>) {
-    let resource = web::resource(PATH)
-        .route(web::post().to(request))
-        .route(web::method(Method::OPTIONS).to(options));
-    app.app_data(Data::from(backend)).service(resource);
+/// The routes of the endpoint: its standard path, and the further paths of the listener.
+pub fn routes(app: &mut ServiceConfig, listener: &HttpListener, backend: Arc<dyn Backend>) {
+    let endpoint = |pattern: &str| {
+        web::resource(pattern)
+            .route(web::post().to(request))
+            .route(web::method(Method::OPTIONS).to(options))
+    };
+    app.app_data(Data::from(backend)).service(endpoint(PATH));
+
+    let listed = listener.settings.bosh_paths.clone();
+    if listed.is_empty() {
+        return;
+    }
+    let is_further_path = guard::fn_guard(move |context| {
+        let head = context.head();
+        let path = head.uri.path();
+        let is_start_page = path == "/" && [Method::GET, Method::HEAD].contains(&head.method);
+        !is_start_page && paths::covers(&listed, path)
+    });
+    app.service(endpoint("/{path:.*}").guard(is_further_path));
 }
 
 /// Handles a request. The response can be delayed up to the client's `wait` time.
@@ -259,6 +277,7 @@ async fn options(request: HttpRequest, listener: Data<HttpListener>) -> HttpResp
         Some(mut response) => response
             .insert_header((ACCESS_CONTROL_ALLOW_METHODS, "POST"))
             .insert_header((ACCESS_CONTROL_ALLOW_HEADERS, "content-type"))
+            .insert_header((ACCESS_CONTROL_MAX_AGE, PREFLIGHT_SECONDS))
             .finish(),
         None => HttpResponse::Forbidden().finish(),
     }

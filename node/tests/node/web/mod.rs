@@ -1,6 +1,7 @@
 //! HTTP listeners: WebSockets and their access rules, BOSH, and request bodies.
 
 mod budget;
+mod paths;
 mod proxies;
 
 use std::io::{Read, Write};
