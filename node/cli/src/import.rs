@@ -100,6 +100,7 @@ impl From<ImportError> for Failure {
             ImportError::Source(_) | ImportError::Damaged(_) | ImportError::NoAccount => {
                 EXIT_SOURCE
             }
+            ImportError::UnservedAccounts(_) => EXIT_CONFIG,
             ImportError::Refused(_) | ImportError::Store(_) | ImportError::File(_) => {
                 EXIT_UNAVAILABLE
             }

@@ -117,6 +117,8 @@ pub enum Damage {
     /// That of this owner, named as in [`Self::Of`]. But no import removes data of this kind, such
     /// as archived messages.
     Lost(String),
+    /// As [`Self::Lost`], for some accounts or rooms of this domain or service.
+    LostAt(String),
     /// That of the account, room, group or service with this address, or of this name in any
     /// domain.
     Of(String),
@@ -136,6 +138,14 @@ impl Damage {
     /// The same for data that no import removes.
     pub fn lost(owner: impl fmt::Display) -> Self {
         Self::Lost(owner_text(owner))
+    }
+
+    /// The same for the accounts or rooms of a host. An empty name stands for any host.
+    pub fn lost_at(host: &str) -> Self {
+        match host {
+            "" => Self::lost(""),
+            _ => Self::LostAt(owner_text(host)),
+        }
     }
 }
 
@@ -309,7 +319,7 @@ pub struct Room {
     pub nicknames: Vec<(String, String)>,
     /// `<vCard xmlns='vcard-temp'/>` with the avatar of the room.
     pub vcard: Option<String>,
-    /// The secret from which Prosody derives occupant ids (XEP-0421).
+    /// The secret from which the old server derives occupant ids (XEP-0421).
     pub occupant_id_salt: Option<String>,
 }
 

@@ -116,7 +116,7 @@ impl Source {
                 let mut stores = prosody::sql::Stores::default();
                 for (database, _) in databases {
                     let mut reader = prosody::sql::Reader::new(&directory, &mut stores, &roots);
-                    database.read(&prosody::sql::TABLES, &mut out, &mut |row, out| {
+                    database.read(&prosody::sql::TABLES, "", &mut out, &mut |row, out| {
                         reader.row(row, out)
                     })?;
                     reader.finish(&mut out).map_err(temporary)?;
@@ -135,10 +135,15 @@ impl Source {
                 for (database, domain) in databases {
                     let mut reader = ejabberd::sql::Reader::new(&domain, &directory);
                     let place = database.location.clone();
-                    database.read(&ejabberd::sql::TABLES, &mut out, &mut |row, out| {
-                        reader.row(row, out);
-                        Ok(())
-                    })?;
+                    database.read(
+                        &ejabberd::sql::TABLES,
+                        &domain,
+                        &mut out,
+                        &mut |row, out| {
+                            reader.row(row, out);
+                            Ok(())
+                        },
+                    )?;
                     reader.finish(&place, &mut out).map_err(temporary)?;
                 }
             }

@@ -178,8 +178,8 @@ fn dispatch(
         }
         return of_service(table, &fields, out).unwrap_or_else(|| of_user(table, &fields, out));
     } else if !TRANSIENT.contains(&table) {
-        let damage = super::unknown_table_damage(table);
-        out.unsupported(damage, format_args!("table {table}"), "Mnesia", 1);
+        let host = record.at(1).at(1).text().unwrap_or_default();
+        super::report_table(table, host, "Mnesia", 1, out);
     }
     Ok(())
 }
@@ -197,10 +197,10 @@ fn of_user(table: &str, fields: &Fields<'_>, out: &mut Collector<'_>) -> Parsed<
             )?,
             _ => Part::password(fields.get("password").text()?),
         },
-        "last_activity" => Part::LastSeen(
-            super::time([0, fields.get("timestamp").integer()?, 0])?,
-            fields.get("status").filled().unwrap_or_default(),
-        ),
+        "last_activity" => {
+            let status = fields.get("status").filled().unwrap_or_default();
+            return super::last_seen(&owner, fields.get("timestamp").integer()?, status, out);
+        }
         "vcard" => Part::Vcard(fields.get("vcard").to_xml()?),
         "private_storage" => Part::private(key.at(2).text()?, fields.get("xml").to_xml()?),
         "archive_prefs" => super::preferences(

@@ -36,14 +36,40 @@ pub const TRANSIENT: [&str; 16] = [
     "vcard_search",
 ];
 
-/// The damage of a table that has no reader. Users miss their subscriptions to rooms, their
+/// Whether users miss a table that has no reader. They miss their subscriptions to rooms, their
 /// channels and their push registrations.
-pub fn unknown_table_damage(table: &str) -> Damage {
-    if matches!(table, "muc_room_subscribers" | "push_session") || table.starts_with("mix_") {
-        Damage::lost("")
+pub fn is_missed(table: &str) -> bool {
+    matches!(table, "muc_room_subscribers" | "push_session") || table.starts_with("mix_")
+}
+
+/// Reports rows of a table that has no reader. `host` is that of their owner, or empty.
+pub fn report_table(table: &str, host: &str, place: &str, rows: u64, out: &mut Collector<'_>) {
+    let what = format_args!("table {table}");
+    // Muster has no service for MIX, so a channel counts for the domain above its service.
+    let host = match table {
+        "mix_channel" => host.split_once('.').map_or("", |(_, domain)| domain),
+        _ => host,
+    };
+    if !is_missed(table) {
+        out.unknown(what, place, rows);
+    } else if host.is_empty() {
+        out.unsupported(Damage::lost_at(host), what, place, rows);
     } else {
-        Damage::None
+        out.unsupported(
+            Damage::lost_at(host),
+            what,
+            format_args!("{host} in {place}"),
+            rows,
+        );
     }
+}
+
+/// Reads a row of `mod_last`. That module also writes one when an account is registered.
+fn last_seen(owner: &Address, seconds: i64, status: String, out: &mut Collector<'_>) -> Parsed<()> {
+    if status != "Registered but didn't login" {
+        out.part(owner, Part::LastSeen(time([0, seconds, 0])?, status));
+    }
+    Ok(())
 }
 
 /// The damage of a bad record in a table. `owner` is the address or the name that the record shows.

@@ -102,6 +102,8 @@ pub(super) fn read(address: Address, options: &Term<'_>, out: &mut Collector<'_>
             time: None,
         });
     room.vcard = options.get("vcard").filled();
+    room.occupant_id_salt = options.get("salt").filled();
+    restrict_former_visitors(&mut room, options, out);
     report_options(&room.address, options, out);
     if is_moderated(options) {
         report_roles(&room, options, out);
@@ -178,6 +180,42 @@ fn room_config(options: &Term<'_>) -> Form {
     form
 }
 
+fn has_value(room: &Room, field: &str, value: &str) -> bool {
+    let values = room.config.get(&format!("{ROOM}{field}"));
+    values.is_some_and(|values| *values == [value])
+}
+
+/// Without `moderated` and `members_by_default`, strangers are visitors who can write. In Muster
+/// they are participants, so all participants lose the rights that these visitors lacked.
+fn restrict_former_visitors(room: &mut Room, options: &Term<'_>, out: &mut Collector<'_>) {
+    if is_moderated(options)
+        || !options.get("members_by_default").is("false")
+        || has_value(room, "membersonly", "1")
+    {
+        return;
+    }
+
+    for (field, before, after, right) in [
+        ("changesubject", "1", "0", "change the subject"),
+        (
+            "allowpm",
+            "participants",
+            "moderators",
+            "send private messages",
+        ),
+    ] {
+        if has_value(room, field, before) {
+            set(&mut room.config, ROOM, field, after);
+            out.skip(
+                Damage::None,
+                format_args!("setting {ROOM}{field}"),
+                &room.address,
+                format_args!("Muster has no visitors who can write. So only moderators can {right}, and members no longer can."),
+            );
+        }
+    }
+}
+
 /// Whether a visitor has no voice, and an occupant keeps a role after leaving.
 fn is_moderated(options: &Term<'_>) -> bool {
     !options.get("moderated").is("false")
@@ -244,14 +282,20 @@ fn report_roles(room: &Room, options: &Term<'_>, out: &mut Collector<'_>) {
             Some("outcast") => continue,
             Some("owner" | "admin") => "moderator",
             Some(_) => "participant",
+            None if has_value(room, "membersonly", "1") => continue,
             None => of_strangers,
+        };
+        let advice = if role == "visitor" {
+            "This user can write again. Ban the user, or make the room moderated and give the user no affiliation."
+        } else {
+            "Give the user an affiliation instead."
         };
         if role != usual && role != "none" {
             out.skip(
                 Damage::lost(&room.address),
                 format_args!("role {role} of {jid}"),
                 &room.address,
-                "In Muster, a role ends when its user leaves the room. Give the user an affiliation instead.",
+                format_args!("In Muster, a role ends when its user leaves the room. {advice}"),
             );
         }
     }

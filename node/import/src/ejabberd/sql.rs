@@ -93,6 +93,21 @@ pub fn schema(row: &Row<'_>) -> Option<Schema> {
     Some(Schema::Ejabberd(owner().map(|owner| owner.domain)))
 }
 
+/// The host of the user, the room or the channel that owns a row of a table without a reader.
+/// `domain` is that of rows without `server_host`.
+pub fn owner_host<'a>(row: &'a Row<'_>, domain: &'a str) -> &'a str {
+    let (column, default) = match row.table {
+        "muc_room_subscribers" => ("host", ""),
+        "mix_channel" => ("service", ""),
+        "mix_participant" | "mix_subscription" => ("domain", ""),
+        _ => ("server_host", domain),
+    };
+    row.text(column)
+        .ok()
+        .filter(|host| !host.is_empty())
+        .unwrap_or(default)
+}
+
 /// Reads the rows of one database.
 pub struct Reader<'a> {
     /// The domain of rows without `server_host`.
@@ -160,10 +175,10 @@ impl<'a> Reader<'a> {
                 }
                 credentials(row)?
             }
-            "last" => Part::LastSeen(
-                super::time([0, row.integer("seconds")?, 0])?,
-                row.text("state").unwrap_or_default().to_owned(),
-            ),
+            "last" => {
+                let status = owned("state").unwrap_or_default();
+                return super::last_seen(&owner, row.integer("seconds")?, status, out);
+            }
             "rostergroups" => Part::ContactGroup(owned("jid")?, owned("grp")?),
             "vcard" => Part::Vcard(owned("vcard")?),
             "private_storage" => Part::private(row.text("namespace")?, owned("data")?),

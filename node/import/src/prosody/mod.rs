@@ -70,7 +70,7 @@ fn document_damage(store: &str, key: &Address) -> Damage {
 /// Reports an entry of a store that has no reader. Users miss their push registrations.
 fn unknown_store(store: &str, host: &str, out: &mut Collector<'_>) {
     let damage = match store {
-        "cloud_notify" => Damage::lost(host),
+        "cloud_notify" => Damage::lost_at(host),
         _ => Damage::None,
     };
     out.unsupported(damage, format_args!("store {store}"), host, 1);

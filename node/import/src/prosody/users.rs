@@ -44,8 +44,9 @@ pub fn details(owner: &Address, data: &Value<'_>, out: &mut Collector<'_>) -> Pa
     let created = time(data.get("registered"))
         .or(time(data.get("created")))
         .map(Part::Created);
+    // Contacts can query this time, so a login does not count. `mod_lastlog` has only one event.
     let last_seen = time(data.get("timestamp"))
-        .max(time(data.get("login").get("timestamp")))
+        .filter(|_| data.get("event").text() == Some("logout"))
         .max(time(data.get("logout").get("timestamp")))
         .map(|time| Part::LastSeen(time, String::new()));
     let disabled = data.get("disabled").is_true().then_some(Part::Disabled);

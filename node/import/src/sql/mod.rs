@@ -302,19 +302,20 @@ impl Database {
     }
 
     /// Passes each row of the wanted tables to `read`, and reports the other tables.
+    /// `domain` is that of rows which name none, or empty.
     ///
     /// # Errors
     /// The source cannot be read, or a temporary file cannot be written.
     pub fn read(
         self,
         wanted: &[&str],
+        domain: &str,
         out: &mut Collector<'_>,
         read: &mut dyn FnMut(&Row<'_>, &mut Collector<'_>) -> std::io::Result<()>,
     ) -> Result<(), Error> {
-        let unknown = |table: &str, rows, out: &mut Collector<'_>| {
+        let unknown = |table: &str, host: &str, rows, out: &mut Collector<'_>| {
             if rows > 0 && !table.starts_with("sqlite_") && !ejabberd::TRANSIENT.contains(&table) {
-                let damage = ejabberd::unknown_table_damage(table);
-                out.unsupported(damage, format_args!("table {table}"), &self.location, rows);
+                ejabberd::report_table(table, host, &self.location, rows, out);
             }
         };
         let mut visit = |event: Event<'_>, out: &mut Collector<'_>| {
@@ -323,7 +324,9 @@ impl Database {
                     recognise(row, &self.location)?;
                     read(row, out).map_err(|error| Error::temporary(&out.directory, &error))?;
                 }
-                Event::Row(row) => unknown(row.table, 1, out),
+                Event::Row(row) => {
+                    unknown(row.table, ejabberd::sql::owner_host(row, domain), 1, out)
+                }
                 Event::Bad(damage, what, place, reason) => out.skip(damage, what, place, reason),
                 Event::Advanced(amount) => out.advance(amount)?,
             }
@@ -341,8 +344,13 @@ impl Database {
                     out.progress.total += rows?;
                     tables.push(table);
                 }
+                // Only the rows show which domains lose data.
+                Ok(rows) if ejabberd::is_missed(&name) => {
+                    out.progress.total += rows;
+                    tables.push(table);
+                }
                 // The user may have no right to read the tables of another application.
-                rows => unknown(&name, rows.unwrap_or(1), out),
+                rows => unknown(&name, "", rows.unwrap_or(1), out),
             }
         }
         tables

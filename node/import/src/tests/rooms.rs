@@ -124,3 +124,30 @@ fn a_room_of_prosody_allows_no_more_private_messages_than_before() {
     assert_eq!(contents.room_field("allowpm"), "moderators");
     contents.assert_skipped(&["setting allow_pm", "setting allow_modpm"]);
 }
+
+#[test]
+fn visitors_who_could_write_gain_no_rights_as_participants() {
+    let open = "{moderated,false},{members_by_default,false}";
+    for limit in [
+        "{allowpm,participants}",
+        "{allow_private_messages_from_visitors,nobody}",
+    ] {
+        let contents = of_ejabberd(&format!("{open},{limit}"));
+        assert_eq!(contents.room_field("changesubject"), "0");
+        assert_eq!(contents.room_field("allowpm"), "moderators");
+        contents.assert_skipped(&["change the subject", "send private messages"]);
+
+        let contents = of_ejabberd(&format!("{open},{limit},{{members_only,true}}"));
+        assert_eq!(contents.room_field("changesubject"), "1");
+        assert_eq!(contents.room_field("allowpm"), "participants");
+        contents.assert_skipped(&[]);
+    }
+}
+
+#[test]
+fn a_silenced_stranger_is_reported_unless_the_room_is_for_members() {
+    let roles = r#"{roles,[{{<<"loud">>,<<"a.example">>,<<>>},visitor}]}"#;
+
+    of_ejabberd(roles).assert_skipped(&["can write again. Ban the user"]);
+    of_ejabberd(&format!("{roles},{{members_only,true}}")).assert_skipped(&[]);
+}

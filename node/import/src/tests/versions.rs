@@ -203,3 +203,37 @@ fn ejabberd_with_compressed_messages() {
         (0, hex.len() / 2)
     );
 }
+
+#[test]
+fn only_a_logout_is_a_last_seen_time() {
+    let is_seen = |files: &[(&str, &str)]| {
+        let contents = Contents::of(directory(files).path());
+        let account = contents.account("ada@a.example").unwrap();
+        account.last_seen.is_some()
+    };
+
+    for (document, expected) in [
+        ("login = { timestamp = 1700000000 }", false),
+        ("logout = { timestamp = 1700000000 }", true),
+        ("event = 'login'; timestamp = 1700000000", false),
+        ("event = 'logout'; timestamp = 1700000000", true),
+    ] {
+        let text = format!("return {{ {document} }};");
+        let files = [
+            (
+                "a%2eexample/accounts/ada.dat",
+                "return { password = 'pw' };",
+            ),
+            ("a%2eexample/lastlog2/ada.dat", &text),
+        ];
+        assert_eq!(is_seen(&files), expected, "{document}");
+    }
+
+    for (status, expected) in [("Registered but didn't login", false), ("asleep", true)] {
+        let key = r#"{<<"ada">>,<<"a.example">>}"#;
+        let dump = format!(
+            "{{tables,[]}}.\n{{passwd,{key},<<\"pw\">>}}.\n{{last_activity,{key},1700000000,<<\"{status}\">>}}.\n"
+        );
+        assert_eq!(is_seen(&[("dump", &dump)]), expected, "{status}");
+    }
+}

@@ -4,8 +4,46 @@ use jid::BareJid;
 use muster_import::Address;
 use muster_proto::options::HostKind;
 
-use super::Import;
 use super::parts::Part;
+use super::{Import, ImportError};
+
+/// The search for the first account that a user can log in to.
+#[derive(Default)]
+pub(super) struct AccountSearch {
+    /// The advice for an account on a host that Muster does not serve.
+    advice: Option<String>,
+}
+
+impl AccountSearch {
+    /// Whether these parts have an account with a login, on a domain that Muster serves.
+    pub fn finds_user(&mut self, import: &Import<'_>, parts: &[Part]) -> bool {
+        for part in parts {
+            let Part::Account(account) = part else {
+                continue;
+            };
+            let Address { name, domain } = &account.address;
+            let has_login = account.credentials.is_some() || import.has_sources(domain);
+            match import.hosted(&account.address, HostKind::Users) {
+                Ok(_) if has_login => return true,
+                Ok(_) => {}
+                Err(_) if BareJid::of(name, domain).is_err() => {}
+                Err(advice) if has_login => self.advice = Some(advice),
+                // Data without a login can belong to a user of a directory, or to a room.
+                Err(advice) if import.options().host(domain).is_none() => {
+                    self.advice.get_or_insert(advice);
+                }
+                Err(_) => {}
+            }
+        }
+        false
+    }
+
+    /// The error of a run that has found no such account.
+    pub fn into_error(self) -> ImportError {
+        self.advice
+            .map_or(ImportError::NoAccount, ImportError::UnservedAccounts)
+    }
+}
 
 impl Import<'_> {
     /// Whether the run includes an address or a host. The choice of a domain includes its services.
@@ -33,6 +71,16 @@ impl Import<'_> {
             }
             _ => true,
         }
+    }
+
+    /// Whether the run can include the data of any address at a host.
+    pub(super) fn may_include_host(&self, host: &str) -> bool {
+        let Ok(host) = BareJid::new(host) else {
+            return true;
+        };
+        let is_at_host = |choice: &BareJid| choice.domain() == host.domain();
+        self.options().host(host.domain().as_str()).is_some()
+            && (self.is_chosen(&host) || self.settings.only.iter().any(is_at_host))
     }
 
     /// The operator's choices that include an address.

@@ -85,6 +85,12 @@ pub enum ImportError {
          configure the domain's directory first. To import only rooms, name their service with --only"
     )]
     NoAccount,
+    /// The accounts of the source are on domains that Muster does not serve. The text has the fix.
+    #[error(
+        "nothing was written, because Muster serves no domain of the source's accounts. {0} \
+         If you have named that domain with --domain, check its spelling"
+    )]
+    UnservedAccounts(String),
     /// The command cannot continue now, for example because another one uses the store. The
     /// text says what to do.
     #[error("{0}")]
@@ -247,7 +253,7 @@ impl Import<'_> {
     async fn work(&self, mut chunks: Receiver<Result<Chunk>>) -> Result {
         let mut archives = messages::Archives::default();
         let mut has_begun = false;
-        let mut needs_account = self.expects_accounts();
+        let mut search = self.expects_accounts().then(choice::AccountSearch::default);
         let mut held = Some(quota::HeldChunks::default());
         let progress =
             |Progress { done, total }| self.target.set_progress("importing", done, total);
@@ -270,11 +276,13 @@ impl Import<'_> {
             has_begun |= !parts.is_empty();
 
             parts.retain(|part| self.includes(part));
-            // Accounts precede all other records. A damaged source has its own error and option.
-            needs_account &= !self.is_damaged.get() && !parts.iter().any(|it| self.is_user(it));
-            if needs_account && (is_last || parts.iter().any(|it| !matches!(it, Part::Account(_))))
-            {
-                return Err(ImportError::NoAccount);
+            // A damaged source has its own error and option.
+            let is_damaged = skipped.iter().any(|it| it.damage == Damage::Unknown);
+            search.take_if(|search| is_damaged || search.finds_user(self, &parts));
+            // Accounts precede all other records.
+            let has_ended = is_last || parts.iter().any(|it| !matches!(it, Part::Account(_)));
+            if let Some(search) = search.take_if(|_| has_ended) {
+                return Err(search.into_error());
             }
             if let Some(first_chunks) = &mut held {
                 parts = first_chunks.hold(self, parts, position)?;
@@ -319,11 +327,6 @@ impl Import<'_> {
             ));
         }
         Ok(())
-    }
-
-    /// Whether this is the account of a user, and not only data under a name without a login.
-    fn is_user(&self, part: &Part) -> bool {
-        matches!(part, Part::Account(it) if it.credentials.is_some() || self.has_sources(&it.address.domain))
     }
 
     /// Refuses a source that lacks an unknown part, because any account could be incomplete.
@@ -476,6 +479,7 @@ impl Import<'_> {
         let is_loss = match &skipped.damage {
             Damage::None => false,
             Damage::Lost(owner) => self.may_include(owner),
+            Damage::LostAt(host) => self.may_include_host(host),
             Damage::Of(owner) => {
                 self.damaged.borrow_mut().insert(owner.clone());
                 self.may_include(owner)
