@@ -189,7 +189,9 @@ impl Import<'_> {
         self.report.count(Kind::Account, outcome, 1);
         let is_new = outcome == Outcome::New;
 
-        let (units, profile) = self.account_units(&address, &mut account);
+        let (mut units, profile) = self.account_units(&address, &mut account);
+        self.add_last_seen(&address, &account, is_new, &mut units)
+            .await?;
         let profile = (profile != (None, None))
             .then(|| self.spool.borrow_mut().push(&profile))
             .transpose()?;

@@ -14,12 +14,13 @@ use muster_proto::stanza::PresenceType;
 use muster_proto::store::{Codec, Write};
 use muster_proto::xml::{Build, el};
 use muster_proto::{Stanza, ns};
+use serde::Deserialize;
 
 use super::accounts::Successor;
 use super::ledger::{self, Units};
-use super::report::Kind;
+use super::report::{Kind, Outcome};
 use super::spool::Profile;
-use super::{CONCURRENT_MAX, Import, Refusal, Result, convert};
+use super::{CONCURRENT_MAX, Import, ImportError, Refusal, Result, convert};
 
 /// The bytes of spooled contacts after which the writes go to the store.
 const BATCH_BYTES_MAX: usize = 1 << 20;
@@ -48,17 +49,28 @@ fn request_write(account: &BareJid, from: &BareJid, request: &Request) -> Write 
     REQUESTS.set(account, from, &presence)
 }
 
+/// The times of a stored [`LastLogout`], in seconds since 1970.
+#[derive(Deserialize)]
+struct LogoutTimes {
+    at: u64,
+    /// 0 if an import has written the logout.
+    #[serde(default)]
+    log_in: u64,
+}
+
 /// The write of the last logout (XEP-0012).
-fn logout_write(account: &BareJid, time: i64, status: &str) -> Option<Write> {
+fn logout_write(account: &BareJid, seconds: u64, status: &str) -> Result<Write> {
     let is_xml = |char: &char| matches!(char, '\t' | '\n' | ' '..='\u{fffd}' | '\u{10000}'..);
     let status = String::from_iter(status.chars().filter(is_xml).take(STATUS_CHARS_MAX));
-    let logout = serde_json::json!({ "at": convert::time(time).0 / 1_000, "status": status });
-    let logout: LastLogout = serde_json::from_value(logout).ok()?;
-    Some(
-        FEATURES
-            .with(Codec::JSON)
-            .set(account, LastLogout::NAME, &logout),
-    )
+    let logout = serde_json::json!({ "at": seconds, "status": status });
+    let logout: LastLogout = serde_json::from_value(logout).map_err(|error| {
+        ImportError::Refused(format!(
+            "a last-seen time cannot be converted: {error}. This is a bug; please report it"
+        ))
+    })?;
+    Ok(FEATURES
+        .with(Codec::JSON)
+        .set(account, LastLogout::NAME, &logout))
 }
 
 impl Import<'_> {
@@ -246,10 +258,6 @@ impl Import<'_> {
                 vec![stored::preferences(address, default, always, never)],
             );
         }
-        if let Some((time, status)) = &account.last_seen {
-            let write = logout_write(address, *time, status);
-            units.add(Kind::LastSeen, "", Vec::from_iter(write));
-        }
         if account.created.is_some() {
             self.report
                 .warn("The dates on which the accounts were registered are left out.".into());
@@ -266,6 +274,49 @@ impl Import<'_> {
             }
         }
         (units, (account.vcard.take(), bookmarks))
+    }
+
+    /// Adds the last logout of an account, if it is later than the stored one.
+    pub(super) async fn add_last_seen(
+        &self,
+        address: &BareJid,
+        account: &Account,
+        is_new: bool,
+        units: &mut Units,
+    ) -> Result {
+        units.keep(Kind::LastSeen, "");
+        let Some((time, status)) = &account.last_seen else {
+            return Ok(());
+        };
+
+        let seconds = convert::time(*time).0 / 1_000;
+        // The user can log out until the maintenance begins, so the decision is repeated.
+        let is_due = is_new
+            || (self.is_logout_due(address, seconds).await?
+                && self.take_out_of_service(address).await?
+                && self.is_logout_due(address, seconds).await?);
+        if is_due {
+            let write = logout_write(address, seconds, status)?;
+            units.force(Kind::LastSeen, "", vec![write]);
+        } else {
+            self.report.count(Kind::LastSeen, Outcome::Unchanged, 1);
+        }
+        Ok(())
+    }
+
+    /// Whether a logout of the source should replace the stored one. That is no reason to end the
+    /// sessions of somebody who has used Muster.
+    async fn is_logout_due(&self, address: &BareJid, seconds: u64) -> Result<bool> {
+        let select = FEATURES.raw().get(address, LastLogout::NAME);
+        let json = self.target.read(select).await?.unwrap_or_default();
+        let Ok(LogoutTimes { at, log_in }) = serde_json::from_slice(&json) else {
+            return Ok(true);
+        };
+        if seconds <= at || log_in == 0 || self.target.may_write(address) {
+            return Ok(seconds > at);
+        }
+        self.target.begin().await?;
+        Ok(!self.target.has_nodes().await?)
     }
 
     /// The valid addresses of a list. The others are reported.

@@ -62,6 +62,10 @@ pub(super) struct Units {
     wanted: BTreeMap<String, (Kind, Vec<Write>)>,
     /// The units that stay as an earlier run has left them.
     kept: BTreeSet<String>,
+    /// The units that replace whatever the store has.
+    forced: BTreeSet<String>,
+    /// By the name of a unit: another unit that ends when it changes, and the write for that.
+    dependents: BTreeMap<String, (String, Write)>,
     /// A unit could not be converted, so a missing unit may still exist on the old server.
     pub is_incomplete: bool,
 }
@@ -181,7 +185,31 @@ fn unit_name(kind: Kind, name: impl std::fmt::Display) -> String {
     format!("{} {name}", kind.singular()).trim_end().to_owned()
 }
 
+/// Whether an earlier run has written this unit.
+pub(super) fn has_unit(section: &Section, kind: Kind, name: &str) -> bool {
+    section.contains_key(&unit_name(kind, name))
+}
+
+/// The names of the units of one kind that earlier runs have written.
+pub(super) fn unit_names(section: &Section, kind: Kind) -> impl Iterator<Item = &str> {
+    section
+        .keys()
+        .filter_map(move |name| name.strip_prefix(kind.singular())?.strip_prefix(' '))
+}
+
 impl Units {
+    /// Adds a unit that also replaces a version of Muster. Its owner must be out of service.
+    pub fn force(&mut self, kind: Kind, name: &str, writes: Vec<Write>) {
+        self.forced.insert(unit_name(kind, name));
+        self.add(kind, name, writes);
+    }
+
+    /// Ends `dependent` with the write `removal` if the merge changes or removes `unit`.
+    pub fn remove_with(&mut self, unit: (Kind, &str), dependent: (Kind, &str), removal: Write) {
+        let [unit, dependent] = [unit, dependent].map(|(kind, name)| unit_name(kind, name));
+        self.dependents.insert(unit, (dependent, removal));
+    }
+
     /// Neither writes nor removes a unit.
     pub fn keep(&mut self, kind: Kind, name: impl std::fmt::Display) {
         self.kept.insert(unit_name(kind, name));
@@ -284,7 +312,7 @@ impl Import<'_> {
         &self,
         (owner, label): (&BareJid, &str),
         (field, mut section): (&str, Section),
-        units: Units,
+        mut units: Units,
         is_new: bool,
     ) -> Result<Vec<Write>> {
         let address = owner.as_str();
@@ -313,9 +341,10 @@ impl Import<'_> {
             let new = (!places.is_empty())
                 .then(|| Unit(kind.stored(), format, places.into_iter().collect()));
             let old = section.get(&name);
+            let may_conflict = !is_new && !units.forced.contains(&name);
             let outcome = match (old, &new) {
                 (Some(old), Some(new)) if old.2 == new.2 => Outcome::Unchanged,
-                _ if !is_new && !self.may_replace(owner, [old, new.as_ref()]).await? => {
+                _ if may_conflict && !self.may_replace(owner, [old, new.as_ref()]).await? => {
                     self.report
                         .left_out(kind, 1, format_args!("{label}, {name}"), CHANGED_ON_BOTH);
                     continue;
@@ -330,6 +359,10 @@ impl Import<'_> {
             }
             has_changed = true;
             writes.extend(unit_writes);
+            if let Some((dependent, removal)) = units.dependents.remove(&name) {
+                section.remove(&dependent);
+                writes.push(removal);
+            }
             let old = match new {
                 Some(new) => section.insert(name, new),
                 None => section.remove(&name),

@@ -1,5 +1,7 @@
 //! Rooms with their configuration, affiliations and avatars.
 
+use std::collections::BTreeSet;
+
 use data_encoding::HEXLOWER;
 use jid::{BareJid, Jid};
 use muster_features::room::room_avatar;
@@ -12,9 +14,9 @@ use muster_proto::room::affiliations::{Affiliation, Entry};
 use muster_proto::room::import::ImportedRoom;
 use muster_proto::store::{Codec, Write};
 
-use super::ledger::{self, Units};
+use super::ledger::{self, Section, Units};
 use super::mechanisms::keep_spelling;
-use super::report::Kind;
+use super::report::{Kind, Outcome};
 use super::{Import, Refusal, Result, convert};
 
 /// The field of the ledger with the secret of the room. It tells the imported room from a later
@@ -66,15 +68,39 @@ fn ignored_fields(config: &Form) -> impl Iterator<Item = (&'static str, &'static
     .filter_map(|(name, is_ignored, reason)| is_ignored.then_some((name, reason)))
 }
 
+/// The unit with the nicknames of a member, and its field among the states of the room.
+fn nickname_list_names(member: &str) -> (String, String) {
+    (
+        format!("nicknames of {member}"),
+        format!("nicknames\n{member}"),
+    )
+}
+
 /// The write that lets a member write without joining, like a member whom the API has added.
 ///
 /// The room manages each member who has a list in its state `nicknames`. The list starts empty, so
 /// the import takes no nickname from another user. The room fills it when the member joins or writes.
-fn nickname_list_write(room: &BareJid, member: &BareJid) -> Write {
-    let name = format!("nicknames\n{member}");
+fn nickname_list_write(room: &BareJid, field: &str) -> Write {
     FEATURES
         .with(Codec::<Vec<String>>::JSON)
-        .set(room, name.as_str(), &Vec::new())
+        .set(room, field, &Vec::new())
+}
+
+/// Lets the nicknames of a user stay until the merge ends that user's membership.
+fn end_nickname_lists(
+    room: &BareJid,
+    members: &BTreeSet<String>,
+    section: &Section,
+    units: &mut Units,
+) {
+    for user in ledger::unit_names(section, Kind::Affiliation) {
+        let (name, field) = nickname_list_names(user);
+        units.keep(Kind::RoomPart, &name);
+        if !members.contains(user) {
+            let removal = FEATURES.remove(room, field.as_str());
+            units.remove_with((Kind::Affiliation, user), (Kind::RoomPart, &name), removal);
+        }
+    }
 }
 
 impl Import<'_> {
@@ -142,6 +168,13 @@ impl Import<'_> {
                 reason,
             );
         }
+        if source.occupant_id_salt.is_some() {
+            self.report.warn(
+                "The occupants of imported rooms get new occupant ids. So apps can refuse to correct or retract \
+                 a message from before the switch."
+                    .into(),
+            );
+        }
         let mut writes = vec![];
         if is_new {
             let domain = self
@@ -161,11 +194,18 @@ impl Import<'_> {
         let position = self.room_vcards.borrow_mut().remove(&address);
         let vcard: Option<String> = self.spool.borrow().read(position)?;
         source.vcard = vcard.or(source.vcard);
-        let units = self.room_units(&mut room, &source).await?;
+        let section: Section = fields.get(ledger::DATA)?.unwrap_or_default();
+        let (mut units, members) = self.room_units(&mut room, &source).await?;
+        end_nickname_lists(&address, &members, &section, &mut units);
+        // Only a private room has members who write from outside.
+        if !room.is_anonymous() || has_value(&source.config, "membersonly", "1") {
+            let earlier = (!is_new).then_some(&section);
+            self.add_nickname_lists(&address, &members, earlier, &mut units)
+                .await?;
+        }
         self.update_owner(&address, |owner| {
             (owner.is_new, owner.room) = (is_new, Some((secret.into(), room.is_anonymous())))
         });
-        let section = fields.get(ledger::DATA)?.unwrap_or_default();
         writes.extend(
             self.merge(
                 (&address, address.as_str()),
@@ -211,7 +251,47 @@ impl Import<'_> {
             == Some(value))
     }
 
-    async fn room_units(&self, room: &mut ImportedRoom, source: &Room) -> Result<Units> {
+    /// Gives each member a list of nicknames, unless the room has one. `earlier` is the section of
+    /// a room that is not new.
+    async fn add_nickname_lists(
+        &self,
+        room: &BareJid,
+        members: &BTreeSet<String>,
+        earlier: Option<&Section>,
+        units: &mut Units,
+    ) -> Result {
+        for member in members {
+            let (name, field) = nickname_list_names(member);
+            let has_list = match earlier {
+                Some(section) if ledger::has_unit(section, Kind::RoomPart, &name) => true,
+                Some(_) => {
+                    self.target
+                        .read(FEATURES.contains(room, field.as_str()))
+                        .await?
+                }
+                None => false,
+            };
+            // The list is a unit of its own, so that a chosen nickname does not hold up a later ban.
+            if has_list {
+                units.keep(Kind::RoomPart, name);
+                self.report.count(Kind::RoomPart, Outcome::Unchanged, 1);
+            } else {
+                units.add(
+                    Kind::RoomPart,
+                    name,
+                    vec![nickname_list_write(room, &field)],
+                );
+            }
+        }
+        Ok(())
+    }
+
+    /// The units of a room apart from the lists of nicknames, and its local members.
+    async fn room_units(
+        &self,
+        room: &mut ImportedRoom,
+        source: &Room,
+    ) -> Result<(Units, BTreeSet<String>)> {
         let address = room.room().address.clone();
         let mut units = Units::default();
         if let Some(subject) = &source.subject {
@@ -226,8 +306,7 @@ impl Import<'_> {
             |(jid, nick): &(String, String)| Some((Jid::new(jid).ok()?.into_bare(), nick.clone()));
         let mut nicknames: std::collections::BTreeMap<_, _> =
             source.nicknames.iter().filter_map(prepare).collect();
-        // Only a private room has members who write from outside.
-        let is_private = !room.is_anonymous() || has_value(&source.config, "membersonly", "1");
+        let mut members = BTreeSet::new();
         let mut owners = Vec::<BareJid>::new();
         for muster_import::Affiliation {
             jid,
@@ -264,14 +343,8 @@ impl Import<'_> {
                 room.affiliation_writes(&user, &entry),
             );
             let is_local = references::is_local(&user, self.options());
-            // The list is a unit of its own, so that a chosen nickname does not hold up a later ban.
-            if is_private && is_local && user.node().is_some() && affiliation >= Affiliation::Member
-            {
-                units.add(
-                    Kind::RoomPart,
-                    format_args!("nicknames of {user}"),
-                    vec![nickname_list_write(&address, &user)],
-                );
+            if is_local && user.node().is_some() && affiliation >= Affiliation::Member {
+                members.insert(user.to_string());
             }
             owners.extend((is_local && affiliation == Affiliation::Owner).then_some(user));
         }
@@ -298,6 +371,6 @@ impl Import<'_> {
                 Err(reason) => self.report.lost_detail("avatar", &address, reason),
             }
         }
-        Ok(units)
+        Ok((units, members))
     }
 }

@@ -1,8 +1,11 @@
 //! After an import, users can do what they could do on the old server.
 
+use muster_proto::hooks::FEATURES;
+
 use super::*;
 
 const HALL: &str = "hall@conference.montague.lit";
+const CONFLICT: &str = "Muster's version stays";
 
 /// A dump of ejabberd with the users `ann` and `bob`, and further rows.
 fn dump(rows: &str) -> String {
@@ -98,7 +101,14 @@ fn an_imported_member_writes_without_joining_until_a_later_run_bans_it() {
     let message = ann.until("<body>hello</body>");
     assert!(message.contains(&format!("{HALL}/bob")), "{message}");
 
-    server.import_dump(&group("outcast"));
+    let nicknames = format!("nicknames\nbob@{DOMAIN}");
+    let has_nicknames = || server.read(FEATURES.contains(HALL, nicknames.as_str()));
+    assert!(has_nicknames());
+    for word in ["member", "outcast", "outcast"] {
+        let report = server.import_dump(&group(word));
+        assert!(!report.contains(CONFLICT), "{report}");
+        assert_eq!(has_nicknames(), word == "member");
+    }
     write(&mut bob);
     bob.until("<error");
 }
@@ -192,4 +202,87 @@ fn a_room_of_prosody_13_keeps_its_avatar() {
 
     let answer = ann.until("</iq>");
     assert!(answer.contains("cm9zZQ=="), "{answer}");
+}
+
+#[test]
+fn a_logout_from_muster_is_no_conflict_and_the_later_time_stays() {
+    let server = Server::of_customer();
+    let bob = format!("bob@{DOMAIN}");
+    server.import_dump(&logout(1_600_000_000, ""));
+    let here = json!({ "at": 1_700_000_000, "status": "", "log_in": 1_690_000_000 });
+    server.write(
+        FEATURES
+            .raw()
+            .set(&bob, "last", &here.to_string().into_bytes()),
+    );
+
+    for (source, expected) in [
+        (1_650_000_000, 1_700_000_000),
+        (1_750_000_000, 1_750_000_000),
+    ] {
+        let report = server.import_dump(&logout(source, ""));
+        assert!(!report.contains(CONFLICT), "{report}");
+        let stored = server.read(FEATURES.raw().get(&bob, "last")).unwrap();
+        assert_eq!(
+            serde_json::from_slice::<Value>(&stored).unwrap()["at"],
+            expected
+        );
+    }
+}
+
+#[test]
+fn a_mistyped_domain_writes_no_rooms() {
+    let server = Server::of_customer();
+    let rows = format!(
+        "INSERT INTO users (username, password) VALUES ('ann', '{PASSWORD}');\n\
+         INSERT INTO muc_room (name, host, opts) VALUES ('hall', 'conference.{DOMAIN}', '[]');\n"
+    );
+    let file = server.scene.file("old.sql", &rows);
+
+    let command = ["import", text(&file), "--domain=montage.lit"];
+    let (code, words) = server.scene.refuses(&command, "");
+
+    assert!(
+        code == 64 && words.contains("muster domain add montage.lit"),
+        "{code} {words}"
+    );
+    assert_eq!(server.read(ROOM.raw().get(HALL)), None);
+}
+
+#[test]
+fn a_symbolic_link_does_not_excuse_a_source_without_accounts() {
+    let server = Server::of_customer();
+    let source = server.prosody_rooms(&["hall"]);
+    let link = source.join("conference%2emontague%2elit/config/garden.dat");
+    std::os::unix::fs::symlink("hall.dat", link).unwrap();
+
+    let (code, words) = server.scene.refuses(&["import", text(&source)], "");
+
+    assert!(
+        code == 65 && words.contains("no account was found"),
+        "{code} {words}"
+    );
+}
+
+#[test]
+fn the_push_registrations_of_a_domain_that_is_left_out_are_no_loss() {
+    let server = Server::of_customer();
+    let row = |host| format!("INSERT INTO push_session (server_host) VALUES ('{host}');\n");
+    server.import_dump(&row("unserved.example"));
+
+    let file = server.scene.file("old.sql", &dump(&row(DOMAIN)));
+    server.scene.says(&["import", text(&file), ONLY_ROOMS], "");
+
+    let file = server
+        .scene
+        .file("old.sql", &dump(&(row(DOMAIN) + &row("unserved.example"))));
+    let command = ["import", text(&file), "--only=ann@montague.lit"];
+    assert_eq!(server.scene.refuses(&command, "").0, 1);
+}
+
+#[test]
+fn the_report_warns_that_occupant_ids_change() {
+    let report = Server::of_customer().import_dump(&room("{salt,<<\"17\">>}", &[("ann", "owner")]));
+
+    assert_eq!(report.matches("new occupant ids").count(), 1, "{report}");
 }
