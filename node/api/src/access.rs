@@ -25,7 +25,7 @@ use serde::Deserialize;
 use super::addresses::{GivenAddress, PathAddress};
 use super::caller::{Caller, Credential};
 use super::error::ApiError;
-use super::input::Reader;
+use super::input::{Reader, check_query_names};
 use super::permission::{Permission, ScopeLevel};
 use super::{Operation, cookies, placement};
 use crate::forwarding::{Forwarded, calling_site};
@@ -93,6 +93,9 @@ pub(super) async fn check(
     }
     let permission = operation.permission;
     if permission.is_public() {
+        if let Err(refused) = check_query_names(request.request(), operation.query_names) {
+            return Ok(request.into_response(refused.error_response()));
+        }
         return Ok(next.call(request).await?.map_into_boxed_body());
     }
     let caller = match admit(permission, request.request()).await {
@@ -121,6 +124,8 @@ pub(super) async fn check(
     let answer = async move {
         let admitted = async {
             let permit = authorization.and_then(|()| tenant_permit(&sender, request.request()))?;
+            // Another site can run an older version, which ignores unknown parameters.
+            check_query_names(request.request(), operation.query_names)?;
             if let Some(reader) = &mut reader {
                 reader.body(&mut request).await?;
             }

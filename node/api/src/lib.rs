@@ -94,6 +94,8 @@ pub struct Operation {
     pub call: fn(HttpRequest, Payload) -> LocalBoxFuture<'static, HttpResponse>,
     /// Adds the arguments and the result of the handler to the OpenAPI document.
     pub describe: fn(&mut openapi::Description<'_>),
+    /// Adds the names of the query parameters that the handler reads.
+    pub query_names: fn(&mut Vec<String>),
 }
 
 impl Operation {
@@ -111,6 +113,11 @@ impl Operation {
     }
 }
 
+/// Adds the names of the query parameters that a handler reads.
+pub fn query_names<Args: openapi::Argument>(_: impl Handler<Args>, names: &mut Vec<String>) {
+    Args::query_names(names);
+}
+
 /// Extracts the arguments of a handler, and calls it.
 pub fn call<Args: FromRequest + openapi::Argument + 'static>(
     handler: impl Handler<Args, Output: Responder>,
@@ -118,10 +125,6 @@ pub fn call<Args: FromRequest + openapi::Argument + 'static>(
     payload: Payload,
 ) -> LocalBoxFuture<'static, HttpResponse> {
     Box::pin(async move {
-        if let Err(refused) = input::check_query_names(&request, Args::query_names) {
-            return HttpResponse::from_error(refused);
-        }
-
         match Args::from_request(&request, &mut payload.into_inner()).await {
             Ok(arguments) => handler
                 .call(arguments)
@@ -151,6 +154,7 @@ macro_rules! operations {
             route: actix_web::web::$method,
             call: |request, payload| $crate::call($handler, request, payload),
             describe: |description| description.handler($handler),
+            query_names: |names| $crate::query_names($handler, names),
         }),*]
     };
 }
