@@ -23,6 +23,8 @@ pub(super) struct Definition {
     pub(super) examples: Option<&'static [&'static str]>,
     /// The question before a destructive command.
     pub(super) ask: &'static str,
+    /// The switch without which the command asks nothing.
+    pub(super) ask_if: &'static str,
     /// Whether the command has no result, and refuses `--json`.
     pub(super) text_only: bool,
     /// The operations that a handwritten command offers.
@@ -39,6 +41,8 @@ pub(super) struct Definition {
     pub(super) rename: &'static str,
     /// The field that is read like a password.
     pub(super) secret: &'static str,
+    /// Whether that field is sent only with `--password-file`.
+    pub(super) is_secret_optional: bool,
     /// Changes the fields before the call.
     pub(super) prepare: Option<Preparation>,
     /// Works directly in the store if no node runs.
@@ -145,9 +149,9 @@ pub(super) static COMMANDS: std::sync::LazyLock<Vec<Definition>> = commands! {
     "user show JID" ["juliet@example.org"] call: "GET /accounts/{jid}";
     "user add" ["juliet@example.org", "bot@example.org --password-file bot.txt", "romeo@example.org --source ldap"]
         uses: "POST /accounts";
-    /// Create an account or set its password, read from standard input, and show what has changed
-    "user apply JID" ["bot@example.org --password-file bot.txt --enabled true"]
-        call: "PUT /accounts/{jid}", secret: "password", omit: "source subject";
+    /// Create an account or change it, and show what has changed. Only --password-file sets a password
+    "user apply JID" ["bot@example.org --password-file bot.txt --enabled true", "bot@example.org --enabled false"]
+        call: "PUT /accounts/{jid}", secret: "password", is_secret_optional: true, omit: "source subject";
     "user link" ["--to ldap --all --dry-run", "--to oidc --file subjects.txt", "--to local juliet@example.org"]
         uses: "POST /accounts/link";
     "user import" ["accounts.txt"] uses: "POST /accounts/import";
@@ -284,7 +288,8 @@ pub(super) static COMMANDS: std::sync::LazyLock<Vec<Definition>> = commands! {
     /// Create a room or change it, and show what has changed. Write a setting as NAME=VALUE, and an
     /// affiliation as ADDRESS=AFFILIATION
     "room apply ROOM" ["hall@conference.example.org --set roomname=Hall membersonly=1 --affiliation juliet@example.org=owner"]
-        call: "PUT /rooms/{room}", rename: "values=set affiliations=affiliation", prepare: Some(parse_declaration);
+        call: "PUT /rooms/{room}", rename: "values=set affiliations=affiliation", prepare: Some(parse_declaration),
+        ask: "Remove all other owners, administrators and members of {room}?", ask_if: "remove_others";
     /// List the settings of a room
     "room settings ROOM" ["hall@conference.example.org"]
         call: "GET /rooms/{room}/configuration", print: Some(|it| typed(it, room::print_settings));

@@ -87,6 +87,10 @@ fn derive(name: &'static str, definition: &Definition) -> Command {
     );
     let command = if definition.secret.is_empty() {
         command
+    } else if definition.is_secret_optional {
+        PasswordSource::augment_args(command).mut_arg("password_file", |file| {
+            file.help("Set the password to the first line of this file")
+        })
     } else {
         PasswordSource::augment_args(command)
     };
@@ -153,7 +157,9 @@ pub(super) fn confirm(definition: &Definition, matches: &ArgMatches) -> Result<(
         .ids()
         .map(|id| (id.as_str(), words(id.as_str())))
         .collect();
-    if definition.ask.is_empty() || given["dry_run"][0] == "true" {
+    let is_harmless = !definition.ask_if.is_empty()
+        && matches.get_one::<Value>(definition.ask_if) != Some(&Value::Bool(true));
+    if definition.ask.is_empty() || is_harmless || given["dry_run"][0] == "true" {
         return Ok(());
     }
     output::confirm(&render::fill(definition.ask, &given, Schema(&Value::Null)))
@@ -170,10 +176,10 @@ pub(super) fn run(definition: &Definition, matches: &ArgMatches) -> Result<(), F
         .collect();
     // Files are read before a command of root drops its rights.
     if !definition.secret.is_empty() {
-        input[definition.secret] = PasswordSource::from_arg_matches(matches)
-            .map_err(to_failure)?
-            .read()?
-            .into();
+        let source = PasswordSource::from_arg_matches(matches).map_err(to_failure)?;
+        if source.is_file() || !definition.is_secret_optional {
+            input[definition.secret] = source.read()?.into();
+        }
     }
     definition
         .prepare

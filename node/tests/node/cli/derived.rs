@@ -181,6 +181,35 @@ fn daily_work_needs_only_the_command_line() {
 }
 
 #[test]
+#[ignore = "needs the program script: make test-all"]
+fn a_declaration_keeps_the_password_and_asks_before_removals() {
+    let scene = Scene::new("[auth]\niterations = 4096\n");
+    let _running = scene.run();
+    let file = scene.file("password", "balcony-1\n");
+    let create = format!(
+        "user apply juliet@capulet.lit --password-file {}",
+        text(&file)
+    );
+    scene.output_of(&create);
+
+    let disable = [
+        "user",
+        "apply",
+        "juliet@capulet.lit",
+        "--enabled",
+        "false",
+        "--json",
+    ];
+    let answer: Value = scene.says(&disable, "").parse().unwrap();
+    assert_eq!(answer["fields"], serde_json::json!(["enabled"]));
+
+    let apply = "room apply hall@conference.capulet.lit --affiliation juliet@capulet.lit=owner";
+    assert!(!scene.at_terminal(apply, "\n").contains("[y/N]"));
+    let screen = scene.at_terminal(&format!("{apply} --remove-others"), "\n");
+    assert!(screen.contains("nothing was changed"), "{screen}");
+}
+
+#[test]
 #[ignore = "slow: make test-all"]
 fn a_list_joins_its_pages_and_fails_if_a_site_is_missing() {
     let scene = Scene::new("");
