@@ -10,12 +10,13 @@ use muster_actors::System;
 use muster_api::addresses::PathAddress;
 use muster_api::caller::Caller;
 use muster_api::error::ApiError;
-use muster_api::paging::Cursor;
+use muster_api::paging::{Cursor, PAGE_MAX};
 use muster_api::site_calls::own_name;
 use muster_api::state::Shared;
 use muster_api::{ApiResult, system};
 use muster_proto::authorization::Target;
 use muster_proto::room::{AFFILIATIONS, MEMBERSHIPS, ROOMS};
+use muster_proto::store::FieldRange;
 use serde::Serialize;
 use utoipa::ToSchema;
 
@@ -63,17 +64,14 @@ pub(super) async fn list(
     }
 
     // The rights are checked before the page is cut, because `next` is the address of a room too.
-    let stored = MEMBERSHIPS
-        .all_names(&account)
-        .read(&*system.storage())
-        .await?;
+    let is_visible = |room: &BareJid| caller.may(Target::Domain(room.domain().as_str()));
+    let stored = stored_rooms(&system, &account, &cursor, is_visible).await?;
     let granted = options.groups.rooms_of(&account);
     let range = cursor.range(vec![]);
-    let all = stored
+    let all = granted
         .iter()
-        .chain(&granted)
-        .filter(|room| range.contains(room.as_str()))
-        .filter(|room| caller.may(Target::Domain(room.domain().as_str())))
+        .filter(|room| range.contains(room.as_str()) && is_visible(room))
+        .chain(&stored)
         .map(|room| (room.to_string(), room));
     let (page, next) = cursor.page(BTreeMap::from_iter(all));
 
@@ -82,6 +80,38 @@ pub(super) async fn list(
         .map(|room| read(&system, &account, room, granted.contains(room)));
     let rooms = try_join_all(reads).await?.into_iter().flatten().collect();
     Ok(Json(MembershipPage { rooms, next }))
+}
+
+/// The first visible rooms that the store has after the cursor. They are more than a page, unless
+/// the list ends.
+async fn stored_rooms(
+    system: &System,
+    account: &BareJid,
+    cursor: &Cursor,
+    is_visible: impl Fn(&BareJid) -> bool,
+) -> Result<Vec<BareJid>, ApiError> {
+    let storage = system.storage();
+    let page = cursor.range(vec![]);
+    let mut range = FieldRange {
+        prefix: page.prefix,
+        after: page.after,
+        limit: page.limit,
+    };
+
+    let mut rooms = Vec::new();
+    loop {
+        let names = MEMBERSHIPS.names(account, range.clone());
+        let names = names.read(&*storage).await?;
+        let is_full = names.len() >= range.limit;
+        let last = names.last().filter(|_| is_full).map(ToString::to_string);
+        rooms.extend(names.into_iter().filter(&is_visible));
+
+        let Some(last) = last.filter(|_| rooms.len() < page.limit) else {
+            return Ok(rooms);
+        };
+        range.after = last;
+        range.limit = PAGE_MAX;
+    }
 }
 
 /// The details of a membership. `None`: the membership has ended, or a ban cancels it.
