@@ -73,7 +73,7 @@ pub struct Caller {
     scopes: Vec<Scope>,
     options: Arc<Options>,
     /// The addresses that the request acts on. Clones share them.
-    subjects: Rc<RefCell<Vec<BareJid>>>,
+    subjects: Rc<RefCell<Vec<String>>>,
     /// A description of the change, for a request whose path does not name it.
     change: Rc<RefCell<Option<String>>>,
 }
@@ -398,7 +398,14 @@ impl Caller {
 
     /// Names an address in the audit log.
     pub fn record(&self, address: BareJid) {
-        self.subjects.borrow_mut().push(address);
+        self.subjects.borrow_mut().push(address.to_string());
+    }
+
+    /// Names an address in the audit log together with the value that it gets, as `address=value`.
+    pub fn record_with(&self, address: &BareJid, value: &str) {
+        self.subjects
+            .borrow_mut()
+            .push(format!("{address}={value}"));
     }
 
     /// Names the kind of change in the audit log. The text must contain no secret.
@@ -427,12 +434,7 @@ impl Caller {
             log(None);
         }
         for line in subjects.chunks(SUBJECTS_PER_LINE) {
-            log(Some(
-                line.iter()
-                    .map(|address| address.as_str())
-                    .collect::<Vec<_>>()
-                    .join(" "),
-            ));
+            log(Some(line.join(" ")));
         }
     }
 }

@@ -14,6 +14,7 @@ use muster_api::placement::find_site;
 use muster_api::state::Shared;
 use muster_proto::sasl::{Credentials, ExternalState, Source};
 use serde::{Deserialize, Serialize};
+use serde_json::json;
 use utoipa::ToSchema;
 
 use super::accounts::{NewAccount, add, check_loss, users};
@@ -50,6 +51,17 @@ pub(super) struct DeclaredAccount {
 }
 
 impl AccountDeclaration {
+    /// The text of the audit log for the creation of the account.
+    fn creation(&self) -> String {
+        match self.source.unwrap_or_default() {
+            SourceName::Local => "create".to_owned(),
+            source => format!(
+                "create {}",
+                json!({ "source": source, "subject": self.subject })
+            ),
+        }
+    }
+
     /// Refuses the values that this request cannot give an existing account.
     fn check_source(&self, jid: &BareJid, found: &Credentials) -> Result<(), UserError> {
         let external = found.external.as_ref();
@@ -102,6 +114,7 @@ async fn find_or_create(
         subject: wanted.subject.clone(),
         site: None,
     };
+    caller.record_change(wanted.creation());
     match add(caller, shared, new).await {
         Ok(_) => Ok(None),
         // Another request can have created the account meanwhile.
@@ -132,13 +145,13 @@ pub(super) async fn account(
 
     // The audit log names each change before it begins, because a failed one can have its effect.
     let mut steps = Vec::new();
-    let mut record = |step: &'static str| {
-        steps.push(step);
+    let mut record = |step: &str| {
+        steps.push(step.to_owned());
         caller.record_change(steps.join(", "));
     };
 
     let Some(found) = find_or_create(&caller, &shared, &jid, &wanted).await? else {
-        record("create");
+        record(&wanted.creation());
         if disables {
             record("disable");
             users.disable(&jid, reason).await?;

@@ -141,13 +141,6 @@ impl AffiliationEntry {
     }
 }
 
-/// The result of setting an affiliation.
-#[derive(Serialize, ToSchema)]
-pub(super) struct AffiliationResult {
-    /// Whether the room now lists the user with another affiliation, nickname or reason.
-    changed: bool,
-}
-
 /// The filter of a list of affiliations.
 #[derive(Deserialize, IntoParams)]
 pub(super) struct AffiliationFilter {
@@ -176,7 +169,7 @@ pub(super) struct RoleChange {
 }
 
 /// The name of a role or an affiliation, which is the same in JSON and in XML.
-fn name(rank: impl Serialize) -> String {
+pub(super) fn name(rank: impl Serialize) -> String {
     serde_json::json!(rank)
         .as_str()
         .unwrap_or_default()
@@ -372,54 +365,21 @@ async fn read_lists(
     Ok(entries)
 }
 
-/// The entry with which a room lists a user. The room is asked, because the store lacks
-/// temporary rooms.
-async fn listed_entry(
-    shared: &Shared,
-    room: &BareJid,
-    user: &BareJid,
-) -> Result<Option<AffiliationEntry>, ApiError> {
-    let page = page(&text_before(user.as_str()), 1);
-    let mut entries = read_lists(shared, room, &Affiliation::LISTED, Some(page)).await?;
-    Ok(entries.remove(user.as_str()))
-}
-
-/// A text that sorts before an address, and after all smaller addresses. No address contains
-/// the last character of Unicode.
-fn text_before(address: &str) -> String {
-    let mut text = address.to_owned();
-    if let Some(previous) = text.pop().and_then(|last| ('\0'..last).next_back()) {
-        text.extend([previous, char::MAX]);
-    }
-    text
-}
-
 pub(super) async fn set_affiliation(
     caller: ReqData<Caller>,
     shared: Data<Shared>,
     PathAddress(jid): PathAddress,
     entry: Json<AffiliationEntry>,
-) -> ApiResult<AffiliationResult> {
+) -> ApiResult {
     let room = room(&shared, &jid)?;
     let user = entry.user()?;
     caller.record(user.clone());
     caller.record_change(format!("affiliation {}", name(entry.affiliation)));
 
-    // The room also gets an unchanged entry, because it then lets a member write without joining.
-    let before = listed_entry(&shared, &room, &user).await?;
     let nick = entry.nick.as_deref();
     let item = affiliation_item(&user, entry.affiliation, nick, entry.reason.as_deref());
     administer(&shared, &room, [item]).await?;
-
-    // Only the room knows the normal form of a nickname, and whether a group keeps a member.
-    // The change has succeeded, so a failure to read its result is no error.
-    let values = |entry: AffiliationEntry| (entry.affiliation, entry.nick, entry.reason);
-    let is_new = before.is_none() && entry.affiliation != Affiliation::None;
-    let is_same = !is_new
-        && listed_entry(&shared, &room, &user)
-            .await
-            .is_ok_and(|after| after.map(values) == before.map(values));
-    Ok(Json(AffiliationResult { changed: !is_same }))
+    Ok(Json(Done {}))
 }
 
 /// The item that sets the affiliation of a user.

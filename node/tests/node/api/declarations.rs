@@ -2,12 +2,13 @@
 
 use muster_proto::ns;
 
-use super::back_end::{HALL, JULIET, NURSE, ROMEO, check_password, start};
+use super::back_end::{HALL, JULIET, NURSE, ROMEO, start};
 use super::roles::PASSWORD;
 use super::*;
 
 const NAME: &str = "muc#roomconfig_roomname";
 const MEMBERS_ONLY: &str = "muc#roomconfig_membersonly";
+const SECRET: &str = "muc#roomconfig_roomsecret";
 
 fn put_account(api: &Api, jid: &str, body: Value) -> Value {
     api.does("PUT", "/accounts/{jid}", &format!("/accounts/{jid}"), body)
@@ -19,6 +20,10 @@ fn put_room(api: &Api, body: Value) -> Value {
 
 fn entry(jid: &str, affiliation: &str) -> Value {
     json!({ "jid": jid, "affiliation": affiliation })
+}
+
+fn named(jid: &str, nick: &str) -> Value {
+    json!({ "jid": jid, "affiliation": "member", "nick": nick })
 }
 
 fn change(jid: &str, before: &str, after: &str) -> Value {
@@ -66,7 +71,8 @@ fn a_declared_account_changes_only_where_it_differs() {
         json!(["reason"])
     );
     assert_eq!(fields(json!({ "enabled": true })), json!(["enabled"]));
-    assert_eq!(check_password(&api, paris, "another one")["accepted"], true);
+    assert_eq!(fields(json!({ "password": PASSWORD })), json!(["password"]));
+    api.bind(paris, "phone");
 
     let tybalt = "tybalt@capulet.lit";
     put_account(
@@ -111,7 +117,7 @@ fn an_impossible_declaration_of_an_account_changes_nothing() {
     }
 
     api.is_refused("GET /accounts/paris@capulet.lit", 404, "");
-    assert_eq!(check_password(&api, JULIET, PASSWORD)["accepted"], true);
+    api.bind(JULIET, "desk");
 }
 
 #[test]
@@ -174,6 +180,13 @@ fn a_declared_room_changes_only_where_it_differs() {
         ])
     );
     assert_eq!(put_room(&api, exact), unchanged);
+    let removal = json!({ "affiliations": [entry(JULIET, "none")] });
+    eventually(
+        || match api.send(&api.operator(), &format!("PUT /rooms/{HALL} {removal}")) {
+            Answer(409, answer, _) if answer.to_string().contains("shared group") => Ok(()),
+            Answer(status, answer, _) => Err(format!("{status} {answer}")),
+        },
+    );
     assert_eq!(get(&api, &format!("/rooms/{HALL}"))["banned"], 1);
 }
 
@@ -211,6 +224,20 @@ fn an_impossible_declaration_of_a_room_is_refused() {
 
     let twice = [entry(NURSE, "member"), entry("Nurse", "admin")];
     refuses(json!({ "affiliations": twice }), 400, "twice");
+    let namesakes = [named(JULIET, "Nan"), named(NURSE, "NAN")];
+    refuses(json!({ "affiliations": namesakes }), 400, "same nickname");
+    for values in [json!(["yes"]), json!([""]), json!([]), json!(["1", "0"])] {
+        refuses(
+            json!({ "values": { MEMBERS_ONLY: values } }),
+            400,
+            "exactly one",
+        );
+    }
+    refuses(
+        json!({ "values": { SECRET: ["word"] } }),
+        400,
+        "membersonly",
+    );
     refuses(json!({ "remove_others": true }), 400, "remove_others");
     refuses(
         json!({ "values": { "muc#roomconfig_persistentroom": ["0"] } }),
@@ -239,27 +266,111 @@ fn an_impossible_declaration_of_a_room_is_refused() {
 }
 
 #[test]
-fn setting_an_affiliation_says_whether_it_has_changed() {
+fn a_new_room_is_closed_until_it_has_its_password_or_its_reach() {
+    let api = start("");
+    for (local, field, value) in [
+        ("vault", SECRET, "word"),
+        ("attic", "muc#roomconfig_reach", "domain"),
+    ] {
+        let path = format!("/rooms/{local}@conference.capulet.lit");
+        let declared = json!({ "values": { field: [value], MEMBERS_ONLY: ["0"] } });
+        let mut mistyped = declared.clone();
+        mistyped["values"]["colour"] = json!(["red"]);
+
+        api.is_refused(&format!("PUT {path} {mistyped}"), 400, "not a field");
+        assert_eq!(get(&api, &path)["members_only"], true);
+
+        let answer = api.does("PUT", "/rooms/{jid}", &path, declared);
+        assert!(answer["fields"].as_array().unwrap().contains(&json!(field)));
+        assert_eq!(get(&api, &path)["members_only"], false);
+    }
+}
+
+#[test]
+fn a_locked_room_opens_only_with_the_declared_settings() {
+    let api = start("");
+    let mut nurse = api.bind(NURSE, "desk");
+    nurse.join(HALL, "Nurse");
+    nurse.until("code='110'");
+    let path = format!("/rooms/{HALL}");
+
+    let without_password = json!({ "values": { "muc#roomconfig_passwordprotectedroom": ["1"] } });
+    let refused = api.send(&api.operator(), &format!("PUT {path} {without_password}"));
+    assert!(refused.1.to_string().contains("needs one"), "{}", refused.1);
+    assert_eq!(get(&api, &path)["persistent"], false);
+
+    // The creator has granted her own membership, so the API grants it again.
+    let declared =
+        json!({ "values": { MEMBERS_ONLY: ["1"] }, "affiliations": [entry(NURSE, "owner")] });
+    assert_eq!(
+        put_room(&api, declared.clone())["affiliations"],
+        json!([change(NURSE, "owner", "owner")])
+    );
+    let room = get(&api, &path);
+    assert_eq!(room["persistent"], true);
+    assert_eq!(room["members_only"], true);
+    assert_eq!(put_room(&api, declared)["changed"], false);
+}
+
+#[test]
+fn an_administrator_stays_an_owner() {
+    let api = start(&format!("[admin]\nadmins = ['{JULIET}']\n"));
+    let demotion = json!({ "affiliations": [entry(JULIET, "member")] });
+    api.is_refused(&format!("PUT /rooms/{HALL} {demotion}"), 409, JULIET);
+    api.is_refused(&format!("GET /rooms/{HALL}"), 404, "");
+
+    put_room(
+        &api,
+        json!({ "affiliations": [entry(JULIET, "owner"), entry(NURSE, "member")] }),
+    );
+    let nobody = json!({ "affiliations": [], "remove_others": true });
+    assert_eq!(
+        put_room(&api, nobody)["affiliations"],
+        json!([change(NURSE, "member", "none")])
+    );
+}
+
+#[test]
+fn a_new_member_takes_the_nickname_and_the_place_of_a_removed_one() {
+    let api = start("[limits]\nroom_affiliations_max = 2\n");
+    let with = |member: &str| {
+        let all = [entry(JULIET, "owner"), named(member, "Guest")];
+        put_room(&api, json!({ "affiliations": all, "remove_others": true }))
+    };
+
+    with(NURSE);
+    assert_eq!(
+        with(ROMEO)["affiliations"],
+        json!([
+            change(NURSE, "member", "none"),
+            change(ROMEO, "none", "member")
+        ])
+    );
+
+    // Without a next owner, the room refuses all removals.
+    let nobody = json!({ "affiliations": [], "remove_others": true });
+    api.is_refused(
+        &format!("PUT /rooms/{HALL} {nobody}"),
+        409,
+        "at least one owner",
+    );
+    assert_eq!(with(ROMEO)["changed"], false);
+}
+
+#[test]
+fn setting_one_affiliation_has_an_empty_answer() {
     let api = start("");
     put_room(&api, json!({}));
     let path = format!("/rooms/{HALL}/affiliations");
-    let with_nick = json!({ "jid": NURSE, "affiliation": "member", "nick": "Angelica" });
 
-    for (body, changed) in [
-        // These addresses sort just before and after that of the nurse.
-        (entry("nurse@capulet.lis", "member"), true),
-        (entry("nurse@capulet.lit.example", "member"), true),
-        (entry(NURSE, "none"), false),
-        (entry(NURSE, "member"), true),
-        (entry(NURSE, "member"), false),
-        (with_nick.clone(), true),
-        (with_nick, false),
-        (entry(NURSE, "outcast"), true),
-        (entry(NURSE, "none"), true),
-    ] {
-        let answer = api.does("POST", "/rooms/{jid}/affiliations", &path, body.clone());
-        assert_eq!(answer, json!({ "changed": changed }), "{body}");
-    }
+    let answer = api.does(
+        "POST",
+        "/rooms/{jid}/affiliations",
+        &path,
+        named(NURSE, "Nan"),
+    );
+    assert_eq!(answer, json!({}));
+    assert_eq!(get(&api, &path)["affiliations"][0]["nick"], "Nan");
 }
 
 #[test]
@@ -282,11 +393,12 @@ fn a_declaration_runs_at_the_home_or_at_the_chosen_site() {
     let password = json!({ "password": PASSWORD });
     let again = succeeds(&verona, format!("PUT /accounts/{ROMEO} {password}"));
     assert_eq!(again["changed"], false);
-    let check = succeeds(
-        &verona,
-        format!("POST /accounts/{ROMEO}/password-check {password}"),
+    // The asked site checks the query before it looks for the other site.
+    verona.is_refused(
+        "GET /rooms?member=a&site=rome",
+        400,
+        "not a query parameter",
     );
-    assert_eq!(check["accepted"], true);
 
     let room = json!({ "affiliations": [entry(ROMEO, "member")] });
     succeeds(&verona, format!("PUT /rooms/{HALL} {room}"));
