@@ -1,7 +1,6 @@
-//! The calls of an app's back end: the check of a password, the rooms of a user, and a message with
-//! the caller's id. No call ignores a query parameter.
+//! The calls of an app's back end: the rooms of a user, and a message with the caller's id. No call
+//! ignores a query parameter.
 
-use super::roles::PASSWORD;
 use super::*;
 
 pub(super) const JULIET: &str = "juliet@capulet.lit";
@@ -20,62 +19,6 @@ pub(super) fn start(sections: &str) -> Api {
         api.add(jid);
     }
     api
-}
-
-pub(super) fn check_password(api: &Api, jid: &str, password: &str) -> Value {
-    api.does(
-        "POST",
-        "/accounts/{jid}/password-check",
-        &format!("/accounts/{jid}/password-check"),
-        json!({ "password": password }),
-    )
-}
-
-#[test]
-fn a_password_is_accepted_only_if_the_user_can_log_in() {
-    let api = start("");
-    assert_eq!(
-        check_password(&api, JULIET, PASSWORD),
-        json!({ "accepted": true, "reason": null })
-    );
-
-    let wrong = check_password(&api, JULIET, "wrong");
-    assert_eq!(wrong["accepted"], false);
-    assert_eq!(check_password(&api, JULIET, ""), wrong);
-    assert_eq!(check_password(&api, "paris@capulet.lit", PASSWORD), wrong);
-
-    let change = json!({ "enabled": false, "reason": "Unpaid" });
-    api.does(
-        "PATCH",
-        "/accounts/{jid}",
-        &format!("/accounts/{NURSE}"),
-        change,
-    );
-    assert_eq!(check_password(&api, NURSE, "wrong"), wrong);
-    assert_eq!(
-        check_password(&api, NURSE, PASSWORD),
-        json!({ "accepted": false, "reason": "This account is disabled. Reason: Unpaid" })
-    );
-}
-
-#[test]
-fn a_wrong_password_counts_as_a_failed_login() {
-    let api = start("[limits]\nfailures_per_account_max = 1\n");
-    let body = json!({ "jid": JULIET, "password": PASSWORD });
-    for _ in 0..3 {
-        assert_eq!(check_password(&api, JULIET, PASSWORD)["accepted"], true);
-    }
-    assert_eq!(check_password(&api, JULIET, "wrong")["accepted"], false);
-
-    let Answer(status, answer, _) = api.call(
-        "POST",
-        &format!("/accounts/{JULIET}/password-check"),
-        &[("authorization", &api.token)],
-        &json!({ "password": PASSWORD }),
-    );
-    assert_eq!(status, 429, "{answer}");
-    assert_eq!(api.call("POST", "/session", &[], &body).0, 429);
-    assert_eq!(check_password(&api, NURSE, PASSWORD)["accepted"], true);
 }
 
 #[test]
@@ -128,11 +71,21 @@ fn the_rooms_of_a_user_are_paged_and_include_those_of_groups() {
     let token = json!({ "name": "app", "scopes": ["read"], "domain": "capulet.lit" });
     let token = api.does("POST", "/tokens", "/tokens", token);
     let bearer = format!("Bearer {}", token["secret"].as_str().unwrap());
-    let own = api.send(
-        &vec![("authorization", bearer)],
-        &format!("GET {path}?limit=3"),
-    );
+    let headers = vec![("authorization", bearer)];
+    let own = api.send(&headers, &format!("GET {path}?limit=3"));
     assert_eq!(own.1, json!({ "rooms": all[..2], "next": null }));
+
+    // Hidden rooms fill the first range that is read, and must not end the list.
+    let last = "zoo@conference.capulet.lit";
+    for room in ["jail@conference.montague.lit", last] {
+        let declared = json!({ "affiliations": [{ "jid": JULIET, "affiliation": "member" }] });
+        api.does("PUT", "/rooms/{jid}", &format!("/rooms/{room}"), declared);
+    }
+    let own = api
+        .send(&headers, &format!("GET {path}?limit=1&after={garden}"))
+        .1;
+    assert_eq!(own["rooms"][0]["jid"], last);
+    assert_eq!(own["next"], Value::Null);
 }
 
 #[test]

@@ -55,7 +55,6 @@ const CHANGES: &[&str] = &[
     "POST /accounts/import {jid} \u{7}",
     r#"PATCH /accounts/{jid} {"password":"taken over"}"#,
     r#"PUT /accounts/{jid} {"password":""}"#,
-    r#"POST /accounts/{jid}/password-check {"password":"a guess"}"#,
     r#"POST /accounts/link {"source":"local","accounts":[{"jid":"{jid}"}]}"#,
     "DELETE /accounts/{jid}",
     "POST /accounts/{jid}/password-link",
@@ -714,20 +713,23 @@ fn the_audit_log_names_every_account() {
     ));
     for request in [
         r#"PUT /accounts/declared@capulet.lit {"password":"hidden words"}"#,
-        r#"POST /accounts/declared@capulet.lit/password-check {"password":"hidden words"}"#,
         "GET /accounts/declared@capulet.lit/rooms",
         r#"PUT /rooms/inn@conference.capulet.lit {"affiliations":[{"jid":"declared@capulet.lit","affiliation":"member"}]}"#,
     ] {
         assert_eq!(api.send(&api.operator(), request).0, 200, "{request}");
     }
-    for change in [
-        "password accepted",
-        "rooms read",
-        "create, set affiliations",
-    ] {
+    for change in ["rooms read", "create, set affiliations"] {
         assert!(is_logged(change, "declared@capulet.lit"), "{change}");
     }
+    assert!(is_logged("create", "/accounts/declared@capulet.lit"));
+    assert!(is_logged("/rooms/inn@", "declared@capulet.lit=member"));
     assert!(!is_logged("hidden words", ""));
+    // A creation is named before it begins, so also if it fails.
+    let linked = r#"PUT /accounts/linked@capulet.lit {"source":"jwt","subject":"u-17"}"#;
+    api.send(&api.operator(), linked);
+    assert!(is_logged("u-17", "/accounts/linked@capulet.lit"));
+    api.is_refused("PUT /accounts/unmade@capulet.lit {}", 400, "a password");
+    assert!(is_logged("create", "/accounts/unmade@capulet.lit"));
     // The last line is refused, or the first password.
     for (password, last, entries) in [("p", "a@mantua.lit p", 0), ("\u{7}", "", 1)] {
         let line = |index| format!("refused{index}@capulet.lit {password}\n");
