@@ -459,9 +459,11 @@ impl Session {
     /// Whether the budget of the sender allows this stanza to the account now.
     ///
     /// `filter_and_deliver` calls this for each inbound stanza, and refuses the stanza after
-    /// `false`. There are three reasons: a stranger would add to the full queue of a disconnected
-    /// client, the answers to such senders have used up their budget, or the copies for the
-    /// account's many clients have.
+    /// `false`. There are three reasons:
+    ///
+    /// - A stranger's stanza would enter the full queue of a disconnected client.
+    /// - The answers to such senders have used up their budget.
+    /// - The copies for the account's many clients have used up their budget.
     pub(super) fn may_receive(&mut self, stanza: &Stanza, step: &mut Step<'_, Self>) -> bool {
         let is_for_one_client = || stanza.to.as_ref().is_some_and(Jid::is_full);
         let copies = match stanza.kind {

@@ -34,7 +34,7 @@ pub(crate) struct TransientState {
     pub(super) windows: Windows,
     /// The progress in following the shared groups.
     pub(super) groups: GroupProgress,
-    /// What the current step has added to the queues of managed clients.
+    /// The additions of the current step to the queues of managed clients.
     pub(super) queuing: Queuing,
     /// Whether the machine comes from the store and has not finished its first input. The load
     /// began after that input was sent.

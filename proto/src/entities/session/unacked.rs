@@ -20,7 +20,7 @@ use crate::entities::session::resume::with_delay;
 use crate::entities::sm_queue::{self, SmQueue, UnackedStanza};
 use crate::stanza::{Condition, Facts, Kind, MessageType, Stanza};
 
-/// What the current step has added to the queues of managed clients.
+/// The additions of the current step to the queues of managed clients.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Queuing {
     /// The message that is being delivered to several clients.
