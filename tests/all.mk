@@ -103,6 +103,7 @@ test-chaos: $(if $(BUILT),,test-programs) quick needs-redis
 	$(UNTIMED) --muster $(QUICK) --out $(TARGET)/chaos --seed 1 --minutes 1.2
 	$(UNTIMED) --muster $(QUICK) --out $(TARGET)/chaos/abuse --seed 1 --minutes 0.35 --fault calm --load pairs,rooms,abuse
 	$(UNTIMED) --muster $(QUICK) --out $(TARGET)/chaos/sleepers $(EACH_ONCE) --fault crash --load pairs,sleepers
+	$(UNTIMED) --muster $(QUICK) --out $(TARGET)/chaos/subscribers $(EACH_ONCE) --fault crash-each --load pairs,subscribers
 	$(UNTIMED) --muster $(QUICK) --out $(TARGET)/chaos/platform $(EACH_ONCE) --fault crash --load pairs,rooms,platform
 	$(UNTIMED) --federated --muster $(QUICK) --out $(TARGET)/chaos/federated --nodes 2 --load pairs --fault apart,crash --seed 1 --minutes 0.05
 	$(UNTIMED) --federated --muster $(QUICK) --out $(TARGET)/chaos/external $(EACH_ONCE) --nodes 1 --load pairs --fault server-crash,component-crash

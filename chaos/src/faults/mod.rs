@@ -128,6 +128,7 @@ const BY_NAME: &[Fault] = &[
     impaired::NO_STORE,
     impaired::STARVED,
     starve_all::ALL_STARVED,
+    crash::CRASH_EACH,
     crash_all::CRASH_ALL,
     SERVER_CRASH,
     COMPONENT_CRASH,

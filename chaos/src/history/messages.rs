@@ -10,6 +10,9 @@ use super::{History, SessionId};
 /// The index of a message in the history.
 pub type MessageId = usize;
 
+/// The number of the room with subscribers. It lies above the numbers of all other rooms.
+pub const SUBSCRIBED_ROOM: usize = 1_000_000;
+
 /// The kind of traffic to which a message belongs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize)]
 pub enum Kind {

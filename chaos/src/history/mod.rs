@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 pub use fault::{Incident, Poison, Step, Target};
-pub use messages::{Archive, Kind, Message, MessageId, ReceivedMessage};
+pub use messages::{Archive, Kind, Message, MessageId, ReceivedMessage, SUBSCRIBED_ROOM};
 pub use overload::{ClientCommand, ClientCounts, OverloadHistory, ServiceSecond, second_of};
 pub use provider::{
     Access, AccessState, AccountData, Job, Kill, ProviderHistory, Reading, StanzaOutcome,
@@ -37,6 +37,8 @@ pub struct History {
     pub archive_ids: BTreeSet<(MessageId, String)>,
     /// The addresses of persistent rooms, by number.
     pub persistent_rooms: BTreeMap<usize, String>,
+    /// The clients that have subscribed to [`SUBSCRIBED_ROOM`] before its first message.
+    pub subscribers: BTreeSet<ClientId>,
     /// Whether faults have overlapped.
     pub has_multiple_faults: bool,
     /// The poison message that is being sent.

@@ -23,6 +23,7 @@ mod service;
 mod sessions;
 mod sites;
 mod stored;
+mod subscribers;
 mod tokens;
 mod views;
 mod writers;
@@ -42,6 +43,7 @@ pub(crate) use provider::permitted_usage;
 pub(crate) use refusals::POISON_CONTAINED;
 pub use sites::ALL as OF_SITES;
 pub(crate) use sites::{DELIVERED_ACROSS_SITES, ONE_HOME, RECOVERY, SITES_CONVERGE, STATE_KEPT};
+pub(crate) use subscribers::{NAME as REACH_SUBSCRIBERS, missed as missed_by_subscribers};
 pub(crate) use tokens::TOKENS;
 
 use crate::history::History;
@@ -77,6 +79,7 @@ pub const ALL: &[Invariant] = &[
     order::PER_PAIR,
     room_order::PER_ROOM,
     room_messages::REACH_ALL,
+    subscribers::REACHED,
     occupants::KEPT,
     counts::EXACT,
     sessions::NONE_LOST,

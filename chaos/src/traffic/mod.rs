@@ -14,6 +14,7 @@ mod probes;
 mod rooms;
 mod scripts;
 mod sleepers;
+mod subscribers;
 mod tokens;
 mod wrong_passwords;
 
@@ -132,7 +133,7 @@ pub const PLATFORM: &str = "platform";
 pub const WRONG_PASSWORDS: &str = "wrong-passwords";
 
 /// All kinds.
-pub const ALL: [Kind; 20] = [
+pub const ALL: [Kind; 21] = [
     Kind {
         name: "pairs",
         description: "pairs who write to each other, both managed",
@@ -221,6 +222,12 @@ pub const ALL: [Kind; 20] = [
         name: "sleepers",
         description: "phones that sleep in a room through all faults; not with sites",
         make: sleepers::make,
+        by_name: true,
+    },
+    Kind {
+        name: "subscribers",
+        description: "subscribers of a room (MucSub), of whom most come and go; not with sites",
+        make: subscribers::make,
         by_name: true,
     },
     Kind {

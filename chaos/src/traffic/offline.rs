@@ -15,11 +15,41 @@ const AWAY: Duration = Duration::from_secs(6);
 const HERE: Duration = Duration::from_secs(3);
 const MESSAGE_BYTES: usize = 220;
 
+/// A client that is mostly away.
 #[derive(Clone, Copy, PartialEq)]
-enum Reader {
+pub(super) enum Reader {
     Away { until: Duration },
     Coming,
     Here { until: Duration },
+}
+
+impl Reader {
+    /// The client has a new session.
+    pub(super) fn arrive(&mut self, now: Duration) {
+        *self = Self::Here { until: now + HERE };
+    }
+
+    /// Logs the client in or out when its time has come. With `stays`, it returns and remains.
+    pub(super) fn come_and_go(
+        &mut self,
+        id: ClientId,
+        stays: bool,
+        context: &mut TrafficContext<'_>,
+    ) {
+        match *self {
+            Self::Away { until } if stays || context.now >= until => {
+                *self = Self::Coming;
+                context.open(id);
+            }
+            Self::Here { until } if !stays && context.now >= until && context.is_online(id) => {
+                *self = Self::Away {
+                    until: context.now + AWAY,
+                };
+                context.close(id);
+            }
+            Self::Away { .. } | Self::Coming | Self::Here { .. } => {}
+        }
+    }
 }
 
 /// Clients of even number write, those of odd number are mostly away.
@@ -51,25 +81,6 @@ impl Offline {
             context.compose(Kind::Offline, writer, writer + 1, &mut self.templates[pair]);
         }
     }
-
-    fn come_and_go(&mut self, pair: usize, context: &mut TrafficContext<'_>) {
-        let id = self.first + 2 * pair + 1;
-        match self.readers[pair] {
-            Reader::Away { until } if self.resting || context.now >= until => {
-                self.readers[pair] = Reader::Coming;
-                context.open(id);
-            }
-            Reader::Here { until }
-                if !self.resting && context.now >= until && context.is_online(id) =>
-            {
-                self.readers[pair] = Reader::Away {
-                    until: context.now + AWAY,
-                };
-                context.close(id);
-            }
-            Reader::Away { .. } | Reader::Coming | Reader::Here { .. } => {}
-        }
-    }
 }
 
 impl Traffic for Offline {
@@ -87,9 +98,7 @@ impl Traffic for Offline {
     fn bound(&mut self, id: ClientId, context: &mut TrafficContext<'_>) {
         let index = id - self.first;
         if index % 2 == 1 {
-            self.readers[index / 2] = Reader::Here {
-                until: context.now + HERE,
-            };
+            self.readers[index / 2].arrive(context.now);
         }
         context.send(id, "<presence/>");
     }
@@ -105,7 +114,7 @@ impl Traffic for Offline {
         }
         for pair in 0..self.next.len() {
             self.write(pair, context);
-            self.come_and_go(pair, context);
+            self.readers[pair].come_and_go(self.first + 2 * pair + 1, self.resting, context);
         }
     }
 
