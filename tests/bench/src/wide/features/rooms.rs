@@ -38,6 +38,13 @@ pub(super) const FEATURES: &[Feature] = &[
         run: member_copies,
     },
     Feature {
+        name: "room-subscribers",
+        size: 200,
+        unit: "subscribers, a tenth online",
+        runs_on: |kind| kind != Kind::Prosody,
+        run: subscribers,
+    },
+    Feature {
         name: "room-list",
         size: 50,
         unit: "rooms",
@@ -118,6 +125,52 @@ fn member_copies(bench: &mut Bench<'_>, size: usize) -> anyhow::Result<()> {
     member.go_online()?;
     say(&mut clients, &room, 21)?;
     member.expect("<room-message").map(drop)
+}
+
+/// MucSub: a subscriber writes without entering the room.
+fn subscribers(bench: &mut Bench<'_>, size: usize) -> anyhow::Result<()> {
+    const MESSAGES: usize = 20;
+    const RETURNING: usize = 10;
+
+    let room = format!("{}@{ROOMS}", bench.name("group"));
+    let accounts = bench.addresses("subscriber", size);
+    bench.seed(accounts.iter().map(User::new))?;
+    let mut owner = bench.clients("owner", 1)?.remove(0);
+    create(&mut owner, &room, &[("allow_subscription", "1")])?;
+
+    let subscription = |(number, account)| {
+        format!(
+            "<subscribe xmlns='urn:xmpp:mucsub:0' jid='{account}' nick='n{number}'>\
+             <event node='urn:xmpp:mucsub:nodes:messages'/></subscribe>"
+        )
+    };
+    bench.time("subscribe them", || {
+        owner.set_all(&room, accounts.iter().enumerate().map(subscription))
+    });
+    leave(&mut owner, &room)?;
+
+    let (online, offline) = accounts.split_at(size.div_ceil(10));
+    let mut clients = Vec::new();
+    for account in online {
+        let mut client = bench.log_in(account)?;
+        client.go_online()?;
+        clients.push(client);
+    }
+
+    bench.time("first message", || say(&mut clients, &room, 0));
+    bench.time("20 more messages", || {
+        (1..=MESSAGES).try_for_each(|number| say(&mut clients, &room, number))
+    });
+
+    // A server that stores less for each message must not hide that cost in the next login.
+    bench.time("10 offline ones log in and read", || {
+        offline.iter().take(RETURNING).try_for_each(|account| {
+            let mut client = bench.log_in(account)?;
+            client.send("<presence/>")?;
+            (0..=MESSAGES).try_for_each(|number| client.expect(&body(number)).map(drop))
+        })
+    });
+    Ok(())
 }
 
 /// Creates offline accounts and a private room. Returns the room, the accounts and its owner.
