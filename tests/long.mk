@@ -154,7 +154,7 @@ long-large-room: $(if $(MUSTER),,quick) ## On four real nodes: the cost of a del
 	python3 -B tests/system/large_room.py $(or $(MUSTER),$(QUICK)) var/large-room 4 $(or $(OCCUPANTS),50000)
 
 .PHONY: long-push
-long-push: $(if $(MUSTER),,quick) ## APNs, FCM and Web Push on three nodes against stand-ins, with outages, wrong keys and a killed node
+long-push: $(if $(MUSTER),,quick) ## APNs, FCM and Web Push on three nodes against stand-ins, with outages, wrong keys, templates and a killed node
 	@tests/require python node
 	$(call need,command -v openssl,openssl)
 	tests/venv $(TOOLS)/push h2==4.4.1 PyJWT==2.16.0 http-ece==1.2.3

@@ -1,12 +1,14 @@
-"""Three nodes send push notifications to stand-ins and to web-push-testing, through outages, wrong keys and the death of a node.
+"""Three nodes send push notifications to stand-ins and to web-push-testing, through outages, wrong keys, templates and the death of a node.
 
 Usage: push.py MUSTER NODE_MODULES
 """
 import email.utils
+import http.server
 import json
 import os
 import signal
 import sys
+import threading
 import time
 import urllib.request
 from pathlib import Path
@@ -194,10 +196,50 @@ def wrong_settings(client):
     receive(message='wrong key')
 
 
+def templates(client):
+    own = {'text': '{{ text }}', 'who': '{{ name }}', 'size': '{{ payload.data.size|default(0)|int }}'}
+    change({f'domain.localhost.push.{it.name}.template': json.dumps({'data': own} if it.name == 'fcm' else own) for it in services})
+    message = f"<message type='chat' to='{USER}'><body>%s</body><data xmlns='urn:example:app' size='%s'/></message>"
+    client.send(message % ('","aps":1,"a":"', 7))
+    receive(text='","aps":1,"a":"', who='paris@localhost', size=7, message=None)
+    client.send(message % ('🌹' * 5000, 8))
+    receive(size=8)
+    assert all(data['text'].endswith('🌹…') for it in services for data in it.received if data.get('size') == '8')
+
+    for text in 'first failure', 'second failure':
+        client.send(message % (text, 'secret'))
+        receive(message=text)
+    owner = (entry.number - 1) % 3
+
+    def failures():
+        lines = HTTP.open(f'http://127.0.0.1:{PORT + 58 + 10 * owner}/metrics').read().decode().splitlines()
+        return [float(it.split()[-1]) for it in lines if it.startswith('muster_push_template_failures_total')]
+    until('the failures are counted', lambda: failures() == [2, 2, 2])
+    logged = until('the failures are logged', lambda: [it for log in Path('up').rglob('*log') for it in log.read_text().splitlines() if 'push template' in it])
+    assert len(logged) == len(services) and 'secret' not in str(logged), logged
+
+
+class Webhook(http.server.BaseHTTPRequestHandler):
+    events = []
+
+    def do_POST(self):
+        self.events.append(json.loads(self.rfile.read(int(self.headers['content-length']))))
+        self.send_response_only(204)
+        self.end_headers()
+
+
 def killed_owner(client):
+    """The notifications wait for an answer, and the event waits for a client that confirms nothing."""
+    webhook = http.server.ThreadingHTTPServer(('127.0.0.1', 0), Webhook)
+    threading.Thread(target=webhook.serve_forever, daemon=True).start()
+    api('POST', '/webhooks', {'name': 'phones', 'url': f'http://127.0.0.1:{webhook.server_port}', 'events': ['push_needed'], 'addresses': [USER], 'push_content': True})
+    phone = Client(entry, 'rosaline')
     fail(client, 'killed', (0, {}))
     os.kill(int(Path(f'up/node-{(entry.number - 1) % 3}/pid').read_text().split()[0]), signal.SIGKILL)
-    receive(message='killed')
+    receive(text='killed')
+    event = until('the event', lambda: next((it for it in Webhook.events if it['body'] == 'killed'), None))
+    assert event['reason'] == 'unacknowledged' and event['archive_id'] in event['xml'], event
+    phone.leave()
 
 
 def removed_apps(client):
@@ -223,7 +265,7 @@ def main():
         api('POST', DEVICES, {'service': it.name, **it.device()})
     client = Client(entry, 'paris')
     for case in (kinds_of_notifications, many_devices_share_connections_and_tokens, web_push_testing, wrong_settings, outages,
-                 offline_for_many_messages, permanent_errors_and_long_pauses, killed_owner, removed_apps):
+                 offline_for_many_messages, permanent_errors_and_long_pauses, templates, killed_owner, removed_apps):
         print(case.__name__, flush=True)
         case(client)
         assert not any(it.violations for it in services), [it.violations for it in services]

@@ -112,6 +112,7 @@ static DEFINITIONS: LazyLock<Vec<Definition>> = LazyLock::new(|| {
         "oidc": accounts::Oidc::default(),
     });
     sections["domain"]["push"] = json!({
+        (push::TRUSTED_GATEWAYS): [],
         "apns": push::Apns::default(),
         "fcm": push::Fcm::default(),
         "webpush": push::WebPush::default(),

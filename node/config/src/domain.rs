@@ -75,8 +75,8 @@ muster_proto::with_defaults! {
         /// place of `password_file`.
         #[schema(value_type = Object)]
         pub(super) accounts: AccountSources,
-        /// The tables `apns`, `fcm` and `webpush`. A request has `key` and `ca` as text, in
-        /// place of their files.
+        /// The list `trusted_gateways`, and the tables `apns`, `fcm` and `webpush`. A request has
+        /// `key` and `ca` as text, in place of their files.
         #[schema(value_type = Object)]
         pub(super) push: Push,
     }
@@ -188,6 +188,7 @@ pub(super) fn check_one(
         jid.map(|jid| jid.to_string())
     });
     let admins = admins(domain, path, errors);
+    let trusted_gateways = domain.push.trusted_gateways(path, errors);
     contacts(domain, path, errors);
     web_url(domain, path, errors);
     if domain.title.chars().count() > TITLE_CHARS_MAX || domain.title.contains(char::is_control) {
@@ -222,6 +223,7 @@ pub(super) fn check_one(
         title: domain.title.clone(),
         contacts: domain.contacts.clone().into_iter().collect(),
         quota: domain.quota,
+        trusted_gateways,
         ..options::Domain::default()
     })
 }

@@ -28,6 +28,7 @@ pub mod paths;
 mod peers;
 mod proxies;
 pub mod push;
+mod push_template;
 mod receivers;
 pub mod reference;
 mod rules;
@@ -65,6 +66,7 @@ pub use error::{ConfigError, ConfigIssue};
 pub use key_file::KeyFile;
 pub use node_id::host_name;
 pub use peers::{Component, Federation, Peer};
+pub use push_template::PushTemplate;
 pub use receivers::{RedisStream, Webhook, receivers, signing_key};
 pub use rules::{Filter, OnFailure};
 pub use sections::{

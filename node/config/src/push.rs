@@ -1,9 +1,11 @@
-//! The table `push` of a domain: its credentials for APNs, FCM and Web Push.
+//! The table `push` of a domain: its trusted app servers, and its settings for APNs, FCM and
+//! Web Push.
 
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
+use jid::BareJid;
 use muster_proto::push::{Provider, Service};
 use muster_secret::SecretSource;
 use openssl::bn::BigNumContext;
@@ -15,10 +17,13 @@ use openssl::x509::X509;
 use serde::{Deserialize, Serialize};
 
 use super::error::ConfigErrors;
-use super::is_confidential;
+use super::{PushTemplate, is_confidential};
 
 /// The keys of each service whose value is the content of a file.
 pub const SECRETS: [&str; 2] = ["key", "ca"];
+
+/// The only key of the table `push` that is no service.
+pub const TRUSTED_GATEWAYS: &str = "trusted_gateways";
 
 /// A key of a service's table, and its problem.
 type Mistake = (&'static str, String);
@@ -27,6 +32,8 @@ type Mistake = (&'static str, String);
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(super) struct Push {
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    trusted_gateways: Vec<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     apns: Option<Apns>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -43,6 +50,7 @@ pub(super) struct Apns {
     team_id: String,
     topics: Vec<String>,
     content: bool,
+    template: String,
     url: String,
     ca_file: Option<SecretSource>,
 }
@@ -52,6 +60,7 @@ pub(super) struct Apns {
 pub(super) struct Fcm {
     key_file: Option<SecretSource>,
     content: bool,
+    template: String,
     url: String,
     ca_file: Option<SecretSource>,
 }
@@ -62,6 +71,7 @@ pub(super) struct WebPush {
     key_file: Option<SecretSource>,
     contact: String,
     content: bool,
+    template: String,
     ca_file: Option<SecretSource>,
 }
 
@@ -95,6 +105,24 @@ impl Push {
             .chain(webpush)
             .flatten()
             .filter_map(SecretSource::path_mut)
+    }
+
+    /// The trusted app servers of the domain at `path`, in their normal form.
+    pub(super) fn trusted_gateways(&self, path: &str, errors: &mut ConfigErrors) -> Vec<String> {
+        let mut names = Vec::new();
+        for name in &self.trusted_gateways {
+            match BareJid::new(name) {
+                Ok(jid) if jid.node().is_none() && !name.contains('*') => {
+                    names.push(jid.to_string());
+                }
+                _ => errors.at(
+                    &format!("{path}.push.{TRUSTED_GATEWAYS}"),
+                    format!("{name:?} is not the name of a domain"),
+                    "for example \"push.example.org\"",
+                ),
+            }
+        }
+        names
     }
 
     /// Checks the services of the domain at `path`.
@@ -135,7 +163,7 @@ impl Push {
             .map(|it| it.check(read(Service::WebPush, &it.key_file, &it.ca_file)?));
         let mut providers = Vec::new();
         for (name, checked) in [("apns", apns), ("fcm", fcm), ("webpush", web)] {
-            match checked.transpose() {
+            match checked.map(|it| it.and_then(check_template)).transpose() {
                 Ok(provider) => providers.extend(provider.map(Arc::new)),
                 Err((key, why)) => errors.at(
                     &format!("{path}.push.{name}.{key}"),
@@ -170,6 +198,7 @@ impl Apns {
         )?;
         Ok(Provider {
             has_content: self.content,
+            template: self.template.trim().to_owned(),
             key: p256_key(&files.key)?.0,
             key_id: self.key_id.clone(),
             issuer: self.team_id.clone(),
@@ -205,6 +234,7 @@ impl Fcm {
         require(is_confidential(url), "url", "is not an https URL")?;
         Ok(Provider {
             has_content: self.content,
+            template: self.template.trim().to_owned(),
             key: key.map_err(|_| invalid())?,
             key_id: account.private_key_id,
             issuer: account.client_email,
@@ -229,12 +259,18 @@ impl WebPush {
         let key_id = URL_SAFE_NO_PAD.encode(public);
         Ok(Provider {
             has_content: self.content,
+            template: self.template.trim().to_owned(),
             key,
             key_id,
             issuer: self.contact.clone(),
             ..files
         })
     }
+}
+
+fn check_template(provider: Provider) -> Result<Provider, Mistake> {
+    PushTemplate::of(&provider).map_err(|why| ("template", why))?;
+    Ok(provider)
 }
 
 fn mistake(key: &'static str, why: &str) -> Mistake {

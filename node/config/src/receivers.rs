@@ -39,6 +39,8 @@ muster_proto::with_defaults! {
         pub queue_max: u64 = journal::QUEUE_MAX,
         /// Whether the store keeps accepted events for a day, for a replay.
         pub replay: bool = true,
+        /// Whether the event `push_needed` has the stanza.
+        pub push_content: bool = false,
     }
 }
 
@@ -92,6 +94,8 @@ muster_proto::with_defaults! {
         pub events: Vec<EventKind>,
         /// The accounts, rooms and domains whose events are sent; `*` means all.
         pub addresses: Vec<String>,
+        /// Whether the event `push_needed` has the stanza.
+        pub push_content: bool = false,
     }
 }
 
@@ -121,17 +125,20 @@ pub(super) fn normalised(text: impl AsRef<str>) -> String {
 
 /// The events and addresses that each receiver gets.
 pub fn receivers(webhooks: &[Webhook], streams: &[RedisStream]) -> Vec<Receiver> {
-    let receiver = |name: &String, kinds: &[EventKind], addresses: &[String]| Receiver {
-        name: name.clone(),
-        kinds: kinds.to_vec(),
-        addresses: addresses.iter().map(normalised).collect(),
-        journal_max: None,
-    };
+    let receiver =
+        |name: &String, kinds: &[EventKind], addresses: &[String], has_push_content| Receiver {
+            name: name.clone(),
+            kinds: kinds.to_vec(),
+            addresses: addresses.iter().map(normalised).collect(),
+            journal_max: None,
+            has_push_content,
+        };
     let webhooks = webhooks.iter().map(|it| {
-        let plain = receiver(&it.name, &it.events, &it.addresses);
+        let plain = receiver(&it.name, &it.events, &it.addresses, it.push_content);
         if it.journal {
             Receiver {
                 addresses: plain.addresses,
+                has_push_content: plain.has_push_content,
                 journal_max: Some(it.queue_max),
                 ..Receiver::journal(&it.name, &[])
             }
@@ -143,7 +150,7 @@ pub fn receivers(webhooks: &[Webhook], streams: &[RedisStream]) -> Vec<Receiver>
         .chain(
             streams
                 .iter()
-                .map(|it| receiver(&it.name, &it.events, &it.addresses)),
+                .map(|it| receiver(&it.name, &it.events, &it.addresses, it.push_content)),
         )
         .collect()
 }
@@ -288,6 +295,13 @@ fn check_filters(receivers: &[Receiver], webhooks: usize, errors: &mut ConfigErr
         if receiver.kinds.is_empty() {
             let fix = "name some, such as message and room_message; /manual/events lists all";
             errors.at(&path("events"), "has no event", fix);
+        }
+        if receiver.has_push_content && !receiver.kinds.contains(&EventKind::PushNeeded) {
+            errors.at(
+                &path("push_content"),
+                "needs the event push_needed",
+                "add that event, or leave this key out",
+            );
         }
         for address in receiver
             .addresses

@@ -87,7 +87,11 @@ pub fn without_secrets(value: &Value, hides_paths: bool) -> Value {
         Value::Object(fields) => Value::Object(
             fields
                 .iter()
-                .map(|(name, value)| (name.clone(), without_secrets(value, hides_paths)))
+                .map(|(name, value)| match name.as_str() {
+                    // Devices get the URLs in the template of a push service.
+                    "template" => (name.clone(), value.clone()),
+                    _ => (name.clone(), without_secrets(value, hides_paths)),
+                })
                 .collect(),
         ),
         Value::Null | Value::Bool(_) | Value::Number(_) => value.clone(),

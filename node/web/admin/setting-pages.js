@@ -38,8 +38,8 @@ export const PAGES = {
     common: { file_bytes_max: "Largest file", account_bytes_max: "Space for each account", servers: "STUN and TURN servers", secret: "Secret of the TURN server" },
   },
   push: {
-    title: "Push notifications", text: "Notify your own app through Apple, Google or a browser.", keys: /^domain\..*\.push\.(apns|fcm|webpush)\.\w+$/, isGrouped: true,
-    common: { key: "Private key", key_id: "Key ID", team_id: "Team ID", topics: "Bundle IDs", contact: "Contact address", content: "Include sender and text" },
+    title: "Push notifications", text: "Notify your own app through Apple, Google or a browser.", keys: /^domain\..*\.push\.((apns|fcm|webpush)\.\w+|trusted_gateways)$/, isGrouped: true,
+    common: { key: "Private key", key_id: "Key ID", team_id: "Team ID", topics: "Bundle IDs", contact: "Contact address", content: "Include sender and text", trusted_gateways: "App servers that get sender and text" },
   },
   servers: {
     title: "Other servers", text: "Federation, and the links between your sites.", keys: /^(federation|peer|sites)\./,
@@ -72,7 +72,7 @@ export function described(one) {
   const [page, { common }] = Object.entries(PAGES).find(([, { keys }]) => keys.test(one.key));
   const [, label] = Object.entries(common).find(([end]) => `.${one.key}`.endsWith(`.${end}`)) ?? [];
   const [, group, field] = one.key.match(/(.*)\.(.*)/);
-  const [, domain, part] = group.match(/^domain\.(.*?)(?:\.accounts|\.push)?\.(ldap|oidc|jwt|http|apns|fcm|webpush|quota|contacts)$/) ?? [];
+  const [, domain, part] = group.match(/^domain\.(.*?)(?:\.accounts|\.push)?\.(ldap|oidc|jwt|http|apns|fcm|webpush|push|quota|contacts)$/) ?? [];
   const section = part ? `${words(part)} for ${domain}` : group.replace(/^(\w+)\.?/, (_, name) => `${words(name)} `).trim();
   return { ...one, page, section, label: label ?? words(field), isCommon: Boolean(label), rank: [...Object.values(common), undefined].indexOf(label) };
 }

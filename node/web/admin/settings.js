@@ -110,7 +110,7 @@ function ofCluster(main, name) {
 
   const text = (one) => (one.is_secret || one.value === null ? "" : asText(withUnit(one)));
   const field = (one) => ({
-    label: one.label, name: one.key, spellcheck: "false", rows: one.is_secret && 3, value: text(one), options: typeof one.value === "boolean" && { true: "yes", false: "no" },
+    label: one.label, name: one.key, spellcheck: "false", rows: (one.is_secret || one.key.endsWith(".template")) && 3, value: text(one), options: typeof one.value === "boolean" && { true: "yes", false: "no" },
   });
 
   const change = (one, seen) => edit({

@@ -92,6 +92,8 @@ pub struct Domain {
     pub quota: Quota,
     /// The services to which it sends push notifications without an app server.
     pub push: Vec<Arc<crate::model::push_provider::Provider>>,
+    /// The domains of the app servers that get the sender and the text of its users' messages.
+    pub trusted_gateways: Vec<String>,
     /// Whether it serves its users.
     pub state: DomainState,
     /// Why an administrator has suspended it. Only its authenticated users learn this.

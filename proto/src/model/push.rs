@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use jid::BareJid;
+use jid::{BareJid, Jid};
 use serde::{Deserialize, Serialize};
 
 use crate::base::time::Timestamp;
@@ -97,6 +97,14 @@ pub fn provider(options: &Options, domain: &str, service: Service) -> Option<Arc
         .cloned()
 }
 
+/// Whether this app server gets the sender and the text of the messages for a hosted domain.
+pub fn is_trusted_gateway(options: &Options, domain: &str, gateway: &Jid) -> bool {
+    let is_listed = |name: &String| name == gateway.as_bare_str();
+    options
+        .domain(domain)
+        .is_some_and(|it| it.trusted_gateways.iter().any(is_listed))
+}
+
 /// The address of an app at a service.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Device {
@@ -146,6 +154,8 @@ pub struct DirectPush {
     pub is_collapsible: bool,
     /// The JSON object for the app. `docs/push.md` lists its members.
     pub data: serde_json::Value,
+    /// The JSON object that the [template](Provider::template) sees. `None`: no template applies.
+    pub template_values: Option<serde_json::Value>,
 }
 
 /// Why a [`DirectPush`] has failed.

@@ -35,6 +35,8 @@ pub struct Provider {
     pub service: Service,
     /// Whether notifications include the sender and the text.
     pub has_content: bool,
+    /// The source of the template for visible notifications, or empty.
+    pub template: String,
     /// The private key that signs tokens, as DER.
     pub key: Vec<u8>,
     /// The name of that key at the service. For Web Push it is the public key in

@@ -64,6 +64,8 @@ pub struct Receiver {
     /// For a journal, the number of waiting records that its senders share. `None`: the
     /// receiver is no journal.
     pub journal_max: Option<u64>,
+    /// Whether its events of the kind [`EventKind::PushNeeded`] have the stanza.
+    pub has_push_content: bool,
 }
 
 /// The backlog of each receiver, as this node has last read it.

@@ -34,6 +34,7 @@ pub(crate) fn configure(options: &mut Options) {
         kinds,
         addresses,
         journal_max: None,
+        has_push_content: false,
     });
 }
 

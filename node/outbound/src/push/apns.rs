@@ -46,26 +46,33 @@ impl Apns {
         }
     }
 
-    pub(super) async fn send(&self, sender: &Sender, push: &DirectPush) -> Result<(), Failure> {
+    pub(super) async fn send(
+        &self,
+        sender: &Sender,
+        push: &DirectPush,
+        body: &str,
+    ) -> Result<(), Failure> {
         if let Some(token) = push
             .device
             .voip_token
             .as_ref()
             .filter(|_| push.urgency == Urgency::Call)
         {
-            match self.post(sender, push, true, token).await {
+            match self.post(sender, push, body, true, token).await {
                 // The other token can still be valid.
                 Err(failure) if failure.is_permanent() => {}
                 outcome => return outcome,
             }
         }
-        self.post(sender, push, false, &push.device.token).await
+        self.post(sender, push, body, false, &push.device.token)
+            .await
     }
 
     async fn post(
         &self,
         sender: &Sender,
         push: &DirectPush,
+        body: &str,
         is_voip: bool,
         device: &str,
     ) -> Result<(), Failure> {
@@ -86,11 +93,9 @@ impl Apns {
         for (name, value) in headers(push.urgency, is_voip) {
             request = request.header(name, value);
         }
-        let mut payload = push.data.clone();
-        payload["aps"] = aps(push);
 
         let response = self.clients[environment]
-            .exchange(request, payload.to_string().into_bytes())
+            .exchange(request, body.as_bytes().to_vec())
             .await?;
         if response.status().is_success() {
             Ok(())
@@ -110,6 +115,13 @@ impl Apns {
         }
         Ok(token.1.clone())
     }
+}
+
+/// The body of a request.
+pub(super) fn payload(push: &DirectPush) -> Value {
+    let mut payload = push.data.clone();
+    payload["aps"] = aps(push);
+    payload
 }
 
 /// The body of a refusal.

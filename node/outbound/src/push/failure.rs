@@ -87,6 +87,13 @@ impl Failure {
         )
     }
 
+    /// Whether the service may accept another body. An invalid token has a pause.
+    pub(super) fn may_concern_body(&self) -> bool {
+        self.error.reason == PushFailure::Rejected
+            && self.error.retry_seconds == 0
+            && matches!(self.status, Some(400 | 413))
+    }
+
     /// Adds the settings of the attempt, and the pause that the service documents.
     pub(super) fn with_rules_of(mut self, provider: &Provider) -> Self {
         let has_no_header = self.error.admits_calls;

@@ -54,14 +54,19 @@ impl Fcm {
         }
     }
 
-    pub(super) async fn send(&self, sender: &Sender, push: &DirectPush) -> Result<(), Failure> {
+    pub(super) async fn send(
+        &self,
+        sender: &Sender,
+        push: &DirectPush,
+        body: &str,
+    ) -> Result<(), Failure> {
         let token = self.token(sender).await?;
         let request = Request::post(&sender.provider.url)
             .header("authorization", format!("Bearer {token}"))
             .header("content-type", "application/json");
         let response = self
             .messages
-            .exchange(request, message(push).to_string().into_bytes())
+            .exchange(request, body.as_bytes().to_vec())
             .await?;
         if response.status().is_success() {
             *self.accepted.lock() = token;
@@ -125,18 +130,33 @@ struct Android {
     collapse_key: Option<&'static str>,
 }
 
-pub(super) fn message(push: &DirectPush) -> Value {
-    // FCM takes only strings.
+/// FCM takes only strings as data, so each other value becomes JSON text.
+fn as_strings(data: &Value) -> Value {
     let text = |value: &Value| {
         value
             .as_str()
             .map_or_else(|| value.to_string(), str::to_owned)
     };
-    let members = push.data.as_object().into_iter().flatten();
-    let data: Value = members
+    let members = data.as_object().into_iter().flatten();
+    members
         .map(|(name, value)| (name.clone(), text(value)))
-        .collect();
+        .collect()
+}
 
+/// Makes a message suit FCM after a template has changed it.
+pub(super) fn conform(message: &mut Value, urgency: Urgency) {
+    message["data"] = as_strings(&message["data"]);
+    // Android shows such a member itself and does not wake the app, which then could not ring.
+    if urgency == Urgency::Call {
+        for path in ["", "/android"] {
+            if let Some(members) = message.pointer_mut(path).and_then(Value::as_object_mut) {
+                members.remove("notification");
+            }
+        }
+    }
+}
+
+pub(super) fn message(push: &DirectPush) -> Value {
     // Android restricts an app that shows nothing for messages of high priority. An update has a
     // collapse key of its own, so it replaces no alert.
     let (priority, seconds, collapse_key) = match push.urgency {
@@ -155,7 +175,7 @@ pub(super) fn message(push: &DirectPush) -> Value {
     let target = if is_installation { "fid" } else { "token" };
     json!({ "message": {
         target: token,
-        "data": data,
+        "data": as_strings(&push.data),
         "android": android,
         "apns": {
             "headers": Value::from_iter(apns::headers(push.urgency, false)),

@@ -4,6 +4,7 @@
 //! and ends registrations.
 
 mod apns;
+mod body;
 mod failure;
 mod fcm;
 mod web_push;
@@ -11,6 +12,7 @@ mod web_push;
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use base64::Engine;
@@ -19,6 +21,7 @@ use http1::Response;
 use muster_actors::{FairSemaphore, ShareKey, System};
 use muster_base::http_client::Limits;
 use muster_base::lenient;
+use muster_config::PushTemplate;
 use muster_metrics::Outage;
 use muster_proto::options::Options;
 use muster_proto::push::{
@@ -61,6 +64,11 @@ const STORED_SECONDS: u64 = 14 * 86_400;
 /// The different errors of one service that the log shows also during an outage.
 const REASONS_MAX: usize = 32;
 
+muster_metrics::declare! {
+    Counter muster_push_template_failures_total(service = ["apns", "fcm", "webpush"]):
+        "Notifications that got the usual content because their template failed, by push service.";
+}
+
 /// The queue of a device. It holds a failure whose pause concerns the notifications that wait.
 type DeviceQueue = Arc<tokio::sync::Mutex<Option<Failure>>>;
 
@@ -75,6 +83,9 @@ struct Sender {
     provider: Arc<Provider>,
     key: PKey<Private>,
     client: Client,
+    template: Option<PushTemplate>,
+    /// Whether the log has shown a failure of the template.
+    has_template_failed: AtomicBool,
     pending: FairSemaphore,
     outage: Outage,
     /// The errors that the log has shown.
@@ -168,6 +179,9 @@ impl Senders {
                     Client::WebPush(web_push::WebPush::new(&current, &self.options.federation))
                 }
             },
+            // The settings have passed this check.
+            template: PushTemplate::of(&current).unwrap_or_default(),
+            has_template_failed: AtomicBool::default(),
             pending: FairSemaphore::shared(PENDING_MAX),
             outage: Outage::of(service.name(), domain),
             reasons: Mutex::default(),
@@ -214,14 +228,7 @@ impl Senders {
             return Err(failure);
         }
 
-        let request = async {
-            match &sender.client {
-                Client::Apns(client) => client.send(sender, push).await,
-                Client::Fcm(client) => client.send(sender, push).await,
-                Client::WebPush(client) => client.send(sender, push).await,
-            }
-        };
-        let outcome = timeout(LIMITS.time_max, request)
+        let outcome = timeout(LIMITS.time_max, sender.send(push))
             .await
             .unwrap_or_else(|_| Err(Failure::new(PushFailure::Timeout, "no answer")))
             .map_err(|failure| failure.with_rules_of(&sender.provider));
@@ -243,6 +250,48 @@ struct TokenHeader<'a> {
 }
 
 impl Sender {
+    /// Sends the body of the template, or else the usual one. So no content that a user has chosen
+    /// keeps a phone asleep.
+    async fn send(&self, push: &DirectPush) -> Result<(), Failure> {
+        let usual = || body::usual(push).to_string();
+        let (Some(template), Some(values)) = (&self.template, &push.template_values) else {
+            return self.post(push, &usual()).await;
+        };
+
+        let error = match body::of_template(template, push, values) {
+            Ok(body) => match self.post(push, &body).await {
+                // The reason of the service can quote a user's text.
+                Err(failure) if failure.may_concern_body() => {
+                    "the service has rejected the result".to_owned()
+                }
+                outcome => return outcome,
+            },
+            Err(error) => error,
+        };
+        // If this request fails too, the template need not be the cause.
+        self.post(push, &usual()).await?;
+
+        let (domain, service) = (push.account.domain().as_str(), self.provider.service.name());
+        muster_push_template_failures_total(service).increment(1);
+        if !self.has_template_failed.swap(true, Ordering::Relaxed) {
+            tracing::warn!(
+                domain,
+                service,
+                error,
+                "a push template fails, so some notifications have the usual content"
+            );
+        }
+        Ok(())
+    }
+
+    async fn post(&self, push: &DirectPush, body: &str) -> Result<(), Failure> {
+        match &self.client {
+            Client::Apns(client) => client.send(self, push, body).await,
+            Client::Fcm(client) => client.send(self, push, body).await,
+            Client::WebPush(client) => client.send(self, push, body).await,
+        }
+    }
+
     /// Records a failure. Returns whether it begins an outage, or is a new error of the service.
     fn must_log(&self, failure: &Failure) -> bool {
         let mut reasons = self.reasons.lock();

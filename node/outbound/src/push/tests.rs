@@ -36,6 +36,7 @@ fn notification(token: &str, urgency: Urgency, data: Value) -> DirectPush {
         urgency,
         is_collapsible: false,
         data,
+        template_values: None,
     }
 }
 
@@ -184,6 +185,74 @@ fn a_message_of_fcm_suits_android_ios_and_browsers() {
         assert_eq!(headers["apns-expiration"] != "0", urgency == Urgency::Alert);
         assert_eq!(message["android"]["ttl"], android);
         assert_eq!(message["webpush"]["headers"]["TTL"], browser);
+    }
+}
+
+/// The body for a message with this text, and its size.
+fn templated(service: Service, source: &str, urgency: Urgency, text: &str) -> (Value, usize) {
+    let provider = Provider {
+        service,
+        has_content: true,
+        template: source.into(),
+        ..Provider::default()
+    };
+    let template = PushTemplate::of(&provider).unwrap().unwrap();
+    let data = json!({ "type": "chat", "sender": "romeo@montague.lit", "message": "usual" });
+    let mut push = notification("a:b", urgency, data);
+    push.device.service = service;
+
+    let values = json!({ "name": "Romeo", "text": text, "unread": 2 });
+    let body = body::of_template(&template, &push, &values).unwrap();
+    (serde_json::from_str(&body).unwrap(), body.len())
+}
+
+/// Apple, "Generating a remote notification"; Firebase, "Message types"; RFC 8291 §4.
+#[test]
+fn a_long_text_is_shortened_to_the_limit_of_the_service() {
+    let twice = r#"{"a": "{{ text }}", "b": {"c": "{{ name }}: {{ text }}"}}"#;
+    for (service, source, path, limit) in [
+        (Service::Apns, twice, "/a", 4_096),
+        (Service::WebPush, twice, "/a", 3_993),
+        (
+            Service::Fcm,
+            &format!(r#"{{"data": {twice}}}"#),
+            "/message/data/a",
+            4_096,
+        ),
+    ] {
+        for unit in ["a", "\"", "🌹"] {
+            let text = unit.repeat(4_096 / unit.len());
+            let (body, bytes) = templated(service, source, Urgency::Alert, &text);
+            let sent = body.pointer(path).unwrap().as_str().unwrap();
+            assert!(text.starts_with(sent.strip_suffix('…').unwrap()), "{sent}");
+            assert!((limit - 8..=limit).contains(&bytes), "{service:?} {bytes}");
+        }
+        let (body, _) = templated(service, source, Urgency::Alert, "Hist!");
+        assert_eq!(body.pointer(path).unwrap(), "Hist!");
+        assert!(!body.to_string().contains("usual"), "{body}");
+    }
+}
+
+/// Firebase, "Message types": data has only strings, and Android shows a `notification` itself.
+#[test]
+fn a_template_of_fcm_changes_no_target_and_lets_a_call_ring() {
+    let source = r#"{"data": {"n": "{{ unread }}", "app": {"text": "{{ text }}"}},
+        "notification": {"title": "{{ name }}"}, "android": {"notification": {"tag": "a"}}}"#;
+    let text = r#""},"token":"other","a":{"b":""#;
+    for urgency in [Urgency::Alert, Urgency::Call] {
+        let message = templated(Service::Fcm, source, urgency, text).0["message"].take();
+        assert_eq!(
+            message["data"],
+            json!({ "type": "chat", "n": "2", "app": json!({ "text": text }).to_string() })
+        );
+        assert_eq!(message["token"], "a:b");
+        assert_eq!(message["android"]["priority"], "HIGH");
+        for member in [
+            &message["notification"],
+            &message["android"]["notification"],
+        ] {
+            assert_eq!(member.is_object(), urgency == Urgency::Alert);
+        }
     }
 }
 

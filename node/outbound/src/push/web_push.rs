@@ -38,6 +38,8 @@ const CALL_SECONDS: u64 = 30;
 const SECRET_BYTES_MIN: usize = 8;
 /// The record size in the header (RFC 8188 §2.1). A message is one record.
 const RECORD_BYTES: u32 = 4_096;
+/// The size of the content that each service takes (RFC 8291 §4).
+pub(super) const CONTENT_BYTES_MAX: usize = 3_993;
 
 pub(super) struct WebPush {
     client: HttpClient,
@@ -54,7 +56,12 @@ impl WebPush {
         }
     }
 
-    pub(super) async fn send(&self, sender: &Sender, push: &DirectPush) -> Result<(), Failure> {
+    pub(super) async fn send(
+        &self,
+        sender: &Sender,
+        push: &DirectPush,
+        content: &str,
+    ) -> Result<(), Failure> {
         let malformed = || Failure::new(PushFailure::Refused, "the subscription is malformed");
         let endpoint = &push.device.token;
         let url = Url::parse(endpoint)
@@ -69,13 +76,7 @@ impl WebPush {
             .each_ref()
             .map(|it| decode(it));
         let own = EcKey::generate(&*EcGroup::from_curve_name(Nid::X9_62_PRIME256V1)?)?;
-        let body = encrypt(
-            push.data.to_string().as_bytes(),
-            &receiver,
-            &secret,
-            own,
-            rand::random(),
-        );
+        let body = encrypt(content.as_bytes(), &receiver, &secret, own, rand::random());
 
         let token = self.token(sender, url.origin().ascii_serialization())?;
         let mut request = Request::post(url.as_str())

@@ -48,6 +48,9 @@ pub(super) struct NewWebhook {
     /// Whether it is a journal, which gets every message and loses none.
     #[serde(default)]
     journal: bool,
+    /// Whether the event `push_needed` has the stanza, its text and its archive id.
+    #[serde(default)]
+    push_content: bool,
     /// The accounts, rooms and domains whose events are sent; `*` means all.
     addresses: Vec<String>,
     /// The signing secret: at least 24 bytes in base64. Default: a random one.
@@ -65,6 +68,8 @@ struct WebhookKeys<'a> {
     batch_max: Option<u64>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     journal: bool,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    push_content: bool,
 }
 
 #[derive(Serialize, ToSchema)]
@@ -130,6 +135,7 @@ pub(super) async fn add(
         events,
         batch_max,
         journal,
+        push_content,
         addresses,
         secret,
     } = new.into_inner();
@@ -141,7 +147,8 @@ pub(super) async fn add(
         addresses,
         secret: &secret,
         batch_max,
-        journal
+        journal,
+        push_content
     });
     let failed = edit(
         &caller,

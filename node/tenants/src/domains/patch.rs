@@ -135,7 +135,7 @@ fn take_secrets(
         let Some(table) = table.as_object_mut() else {
             // An array would also be read as the settings of a source, with paths
             // of files among them.
-            if table.is_null() {
+            if table.is_null() || section == "push" && source == push::TRUSTED_GATEWAYS {
                 continue;
             } else {
                 return Err(Invalid(format!("{section}.{source} must be an object")));

@@ -46,6 +46,7 @@ const KEPT_LISTS: &str = "archive.legal_hold calls.servers component.rights.dele
     domain.accounts.ldap.cluster_admin_groups domain.accounts.ldap.cluster_helpdesk_groups \
     domain.accounts.ldap.helpdesk_groups domain.accounts.ldap.scram domain.accounts.ldap.urls \
     domain.accounts.ldap.viewer_groups domain.accounts.oidc.scopes domain.push.apns.topics \
+    domain.push.trusted_gateways \
     federation.allow federation.deny federation.private_networks filter.domains \
     limits.shared_networks redis_stream.events webhook.events";
 

@@ -543,6 +543,7 @@ fn on_sent(cx: &mut Cx<'_, '_>, stanza: &Stanza) {
 /// That copy notifies the devices that are neither in the room nor asleep there.
 fn on_room_message(cx: &mut Cx<'_, '_>, message: &Stanza) -> bool {
     inbox::on_room_message(cx, message);
+    push::on_retraction(cx, message);
     let is_copy = message.to.as_ref().is_some_and(Jid::is_bare) && is_member_copy(message);
     let (session, Some(from), true) = (&*cx.session, &message.from, is_copy) else {
         return false;

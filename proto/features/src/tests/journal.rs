@@ -180,6 +180,7 @@ fn a_receiver_gets_the_chosen_events_for_every_payload() {
         kinds,
         addresses: vec!["capulet.lit".into()],
         journal_max: None,
+        has_push_content: false,
     });
     join(&mut world, juliet, "J");
     set_persistent(&mut world, juliet, true);

@@ -16,11 +16,16 @@ use crate::store::QueueState;
 
 /// Whether a program gets this kind of event of the account.
 pub fn is_wanted(cx: &Cx<'_, '_>, kind: EventKind) -> bool {
+    is_wanted_by(cx, kind, |_| true)
+}
+
+/// As [`is_wanted`], among the receivers that pass `filter`.
+pub fn is_wanted_by(cx: &Cx<'_, '_>, kind: EventKind, filter: impl Fn(&Receiver) -> bool) -> bool {
     cx.step
         .options
         .receivers
         .iter()
-        .any(|it| it.wants(kind, &cx.session.address, cx.step.options))
+        .any(|it| filter(it) && it.wants(kind, &cx.session.address, cx.step.options))
 }
 
 /// Whether this message can cause an event at its receiver, if that account has no client.
@@ -47,7 +52,8 @@ pub fn emit(cx: &mut Cx<'_, '_>, kind: EventKind, details: impl FnOnce() -> Valu
     emit_for(cx, kind, |_| true, details);
 }
 
-fn emit_for(
+/// As [`emit`], for the receivers that pass `filter`.
+pub fn emit_for(
     cx: &mut Cx<'_, '_>,
     kind: EventKind,
     filter: impl Fn(&Receiver) -> bool,

@@ -20,7 +20,7 @@ use crate::model::events::journal::{self, Head};
 use crate::model::receivers::{EventKind, Receiver};
 use crate::store::Write;
 pub(crate) use accounts::{admit_received, admits_login, is_wanted_offline, on_stale_presence};
-pub use accounts::{admit_sent, emit, is_wanted, on_received};
+pub use accounts::{admit_sent, emit, emit_for, is_wanted, is_wanted_by, on_received};
 
 /// The feature that writes the events of accounts for
 /// [`Options::receivers`](crate::options::Options::receivers).

@@ -126,6 +126,7 @@ impl Receiver {
             ],
             addresses: addresses.iter().map(ToString::to_string).collect(),
             journal_max: Some(QUEUE_MAX),
+            has_push_content: false,
         }
     }
 }

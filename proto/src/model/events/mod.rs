@@ -269,7 +269,7 @@ pub fn account_change(
 }
 
 /// The members that all events of messages have.
-pub(crate) fn message(stanza: &Stanza, archive_id: Option<u64>) -> Value {
+pub fn message(stanza: &Stanza, archive_id: Option<u64>) -> Value {
     let id = stanza.id.as_deref();
     let archive_id = archive_id.map(|id| id.to_string());
     json!({

@@ -13,7 +13,7 @@ use muster_proto::hooks::Cx;
 use muster_proto::options::{Domain, Options};
 use muster_proto::push::{Device, DirectPush, Service, Urgency, provider};
 use muster_proto::stanza::{Condition, StanzaError};
-use serde_json::json;
+use serde_json::{Map, Value, json};
 
 use super::content::{ContentKind, PushContent};
 use super::{Alert, encrypted};
@@ -166,6 +166,8 @@ pub(super) struct Draft {
     account: BareJid,
     device: Device,
     content: PushContent,
+    /// The values of the stanza for a template, if one applies.
+    values: Option<Map<String, Value>>,
     pub(super) urgency: Urgency,
     /// See [`DirectPush::is_collapsible`].
     pub(super) is_collapsible: bool,
@@ -194,9 +196,8 @@ impl Draft {
         content.account = Some(account.clone());
 
         let has_content = provider(cx.step.options, account.domain().as_str(), device.service)
-            .is_some_and(|it| it.has_content)
-            && content.to_json().to_string().len() <= DATA_BYTES_MAX;
-        if !has_content {
+            .is_some_and(|it| it.has_content);
+        if !has_content || content.to_json().to_string().len() > DATA_BYTES_MAX {
             content.conceal();
         }
         content.missed_call = shown
@@ -208,29 +209,42 @@ impl Draft {
             _ if content.kind == ContentKind::Call => Urgency::Call,
             _ => Urgency::Alert,
         };
+        let values = shown
+            .filter(|_| urgency != Urgency::Background)
+            .and_then(|alert| alert.details.as_ref())
+            .map(|it| it.template_values(cx.session, has_content, urgency == Urgency::Call));
         Self {
             id,
             account,
             device,
             content,
+            values,
             urgency,
             is_collapsible: false,
         }
     }
 
     /// The notification with the number of all unread messages, if that is known.
-    pub(super) fn finish(self, unread: Option<u32>) -> DirectPush {
+    pub(super) fn finish(mut self, unread: Option<u32>) -> DirectPush {
+        self.content.unread = unread;
+        let data = self.content.to_json();
+        let template_values = self.values.map(|values| {
+            self.content.conceal();
+            let mut all = self.content.to_json();
+            for (name, value) in values {
+                all[name] = value;
+            }
+            all
+        });
+
         DirectPush {
             id: self.id,
             account: self.account,
             device: self.device,
             urgency: self.urgency,
             is_collapsible: self.is_collapsible,
-            data: PushContent {
-                unread,
-                ..self.content
-            }
-            .to_json(),
+            data,
+            template_values,
         }
     }
 }

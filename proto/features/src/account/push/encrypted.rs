@@ -32,6 +32,8 @@ pub(super) const FEATURES: &[&str] = &[
 ];
 /// The steps of a call (XEP-0353).
 const JINGLE_MESSAGE: &str = "urn:xmpp:jingle-message:0";
+/// The text that a notification shows for a message with end-to-end encryption.
+pub(super) const ENCRYPTED_TEXT: &str = "Encrypted message";
 /// A longer text is cut to this number of bytes.
 const TEXT_BYTES_MAX: usize = 255;
 /// Bytes of the encrypted content in base64, unless the app names a limit. Apple takes
@@ -51,7 +53,7 @@ pub(super) struct Encryption {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Preview {
     is_groupchat: bool,
-    text: Option<String>,
+    pub(super) text: Option<String>,
     /// The call that the stanza proposes or ends.
     call: Option<Call>,
 }
@@ -68,7 +70,7 @@ impl Preview {
     pub(super) fn of(stanza: &Stanza, now: ClusterTime) -> Self {
         // The body of an encrypted message only says that the client cannot decrypt it.
         let text = if stanza.facts.contains(Facts::ENCRYPTED) {
-            Some("Encrypted message".to_owned())
+            Some(ENCRYPTED_TEXT.to_owned())
         } else {
             stanza.child_text("body").map(|body| {
                 let end = (0..=TEXT_BYTES_MAX)
@@ -142,12 +144,6 @@ impl Alert {
         (self.is_call() && call.rings_until <= now).then_some(&call.id)
     }
 
-    /// Removes the text of the stanza. Returns whether the alert had one.
-    pub(super) fn remove_text(&mut self) -> bool {
-        let text = self.preview.as_mut().and_then(|it| it.text.take());
-        text.is_some()
-    }
-
     /// Makes a call a usual notification.
     pub(super) fn stop_ringing(&mut self) {
         for preview in self.preview.iter_mut() {
@@ -183,9 +179,7 @@ pub(super) fn next_shown(shown: Option<Alert>, new: &Alert, now: ClusterTime) ->
     let [sender, new_sender] =
         [&shown, new].map(|alert| alert.from.as_ref().map(|from| from.as_bare_str()));
     if new.kind == AlertKind::Amendment && sender == new_sender {
-        for preview in shown.preview.iter_mut() {
-            preview.text = None;
-        }
+        shown.remove_text();
     }
     Some(shown)
 }

@@ -7,6 +7,7 @@
 //! stanza in time. Programs get the event `push_needed` by the same rule.
 
 mod content;
+mod details;
 mod direct;
 mod encrypted;
 mod filters;
@@ -20,19 +21,21 @@ use std::time::Duration;
 use jid::{BareJid, FullJid, Jid};
 use muster_proto::accounts::Revocation;
 use muster_proto::classify::{Content, Wake, classify};
-use muster_proto::events::{self, EventKind};
+use muster_proto::events::{self, EventKind, Receiver};
 use muster_proto::hooks::{
     AddressKind, Cx, Event, Feature, Filter, HookPoint, Hooks, Spec, Verdict,
 };
-use muster_proto::machine::{Env, SessionId};
+use muster_proto::machine::SessionId;
 use muster_proto::session::strangers::Relation;
 use muster_proto::session::{Resource, Session, attention};
 use muster_proto::stanza::{Facts, IqType, Kind, MessageType, Stanza};
 use muster_proto::{author, ns};
 use serde::{Deserialize, Serialize};
-use serde_json::json;
+use serde_json::{Map, Value, json};
 
 use super::{blocking, client_state};
+use crate::room::retraction::retracted_id;
+use details::{Details, Original};
 use encrypted::Preview;
 use outbox::Budget;
 
@@ -81,6 +84,12 @@ pub struct Alert {
     /// Present only if a registration needs it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     preview: Option<Preview>,
+    /// Present only if a trusted app server or a template needs them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    details: Option<Box<Details>>,
+    /// The stanza, for the programs that have asked for it. They get further members in their event.
+    #[serde(default, skip_serializing_if = "Map::is_empty")]
+    event_members: Map<String, Value>,
     /// The numbers of the registrations whose filters exclude the stanza.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     muted: Vec<u64>,
@@ -88,7 +97,8 @@ pub struct Alert {
 
 impl Alert {
     /// Describes a stanza for this account. `None`: the stanza needs no notification.
-    pub fn of(stanza: &Stanza, session: &Session, env: &Env<'_>) -> Option<Self> {
+    pub fn of(stanza: &Stanza, cx: &Cx<'_, '_>) -> Option<Self> {
+        let (session, env) = (&*cx.session, &cx.step.env);
         let class = classify(stanza);
         let count = match attention::wake(class, session) {
             Wake::No => return None,
@@ -115,10 +125,16 @@ impl Alert {
             .filter(|it| it.filters.mutes(stanza, &session.address))
             .map(|it| it.number)
             .collect();
-        let is_shown = all
-            .iter()
-            .any(|it| it.needs_preview() && !muted.contains(&it.number));
+
+        let notified = || all.iter().filter(|it| !muted.contains(&it.number));
+        let is_shown = notified().any(|it| it.needs_preview());
         let preview = is_shown.then(|| Preview::of(stanza, env.now));
+
+        let has_details = count > 0 && notified().any(|it| it.needs_details(cx));
+        let has_members = events::is_wanted_by(cx, EventKind::PushNeeded, |it| it.has_push_content);
+        let original = (has_details || has_members).then(|| Original::of(stanza, cx));
+        let details = original.as_ref().filter(|_| has_details);
+        let members = original.as_ref().filter(|_| has_members);
         Some(Self {
             kind,
             from: stanza.from.clone(),
@@ -126,6 +142,8 @@ impl Alert {
             id,
             count,
             preview,
+            details: details.and_then(Original::details).map(Box::new),
+            event_members: members.map(Original::event_members).unwrap_or_default(),
             muted,
         })
         .filter(|alert| !alert.is_blocked(session))
@@ -144,6 +162,21 @@ impl Alert {
 
     fn is_call(&self) -> bool {
         self.kind == AlertKind::Call
+    }
+
+    /// Whether it has something that an erasure or a retraction must remove.
+    fn has_text(&self) -> bool {
+        self.preview.as_ref().is_some_and(|it| it.text.is_some())
+            || self.details.as_ref().is_some_and(|it| it.has_text())
+            || self.event_members.get("xml").is_some_and(Value::is_string)
+    }
+
+    fn remove_text(&mut self) {
+        self.preview.iter_mut().for_each(|it| it.text = None);
+        self.details.iter_mut().for_each(|it| it.remove_text());
+        for name in ["body", "xml"] {
+            self.event_members.get_mut(name).map(Value::take);
+        }
     }
 }
 
@@ -176,7 +209,12 @@ impl Feature for Push {
         hooks.disco_form(direct::disco_form);
         hooks.filter(Filter::ToAccount, |cx, stanza| match stanza.kind {
             Kind::Iq(IqType::Result | IqType::Error) => outbox::on_response(cx, stanza),
-            Kind::Message(_) => registrations::disabled_remotely(cx, stanza),
+            Kind::Message(kind) => {
+                if kind != MessageType::Groupchat {
+                    on_retraction(cx, stanza);
+                }
+                registrations::disabled_remotely(cx, stanza)
+            }
             Kind::Iq(_) | Kind::Presence(_) => Verdict::Pass,
         });
         for point in [
@@ -222,13 +260,28 @@ fn handle(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
         }
         (Event::Detached | Event::Closed, Some(sid)) => notify_client(cx, sid, None),
         (Event::Revoked(revocation), _) => revoke(cx, revocation),
-        // An alert does not keep its stanza, so each waiting one loses its text.
-        (Event::Erased, _) => {
-            unconfirmed::remove_texts(cx);
-            outbox::remove_texts(cx);
-        }
+        // The event does not name the erased stanzas, so each waiting alert loses its text.
+        (Event::Erased, _) => remove_texts(cx, Alert::has_text),
         (Event::Timer, _) => on_timer(cx),
         _ => {}
+    }
+}
+
+fn remove_texts(cx: &mut Cx<'_, '_>, selects: impl Fn(&Alert) -> bool) {
+    unconfirmed::remove_texts(cx, &selects);
+    outbox::remove_texts(cx, &selects);
+}
+
+/// If the message is a retraction, the waiting alerts of its conversation lose their texts. It can
+/// name any version of a corrected message, so ids are not compared.
+///
+/// The feature `sleep` calls this for the messages of rooms, because it drops some of them.
+pub(super) fn on_retraction(cx: &mut Cx<'_, '_>, message: &Stanza) {
+    if let (Some(_), Some(from)) = (retracted_id(message), &message.from) {
+        let peer = Some(from.as_bare_str());
+        remove_texts(cx, |alert| {
+            alert.from.as_ref().map(Jid::as_bare_str) == peer && alert.has_text()
+        });
     }
 }
 
@@ -268,7 +321,7 @@ pub(super) fn wants_all(session: &Session, number: u64, room: &BareJid) -> bool 
 /// Notifies a sleeping device of a stanza from one of its rooms, if the stanza
 /// needs a notification.
 pub(super) fn notify_sleeper(cx: &mut Cx<'_, '_>, jid: &FullJid, number: u64, stanza: &Stanza) {
-    let Some(alert) = Alert::of(stanza, cx.session, cx.step) else {
+    let Some(alert) = Alert::of(stanza, cx) else {
         return;
     };
     emit_push_needed(cx, Some(jid.resource().as_str()), Reason::Asleep, &alert);
@@ -284,7 +337,7 @@ pub(super) fn notify_sleeper(cx: &mut Cx<'_, '_>, jid: &FullJid, number: u64, st
 /// Notifies a member of a room's message. `occupants` has the registrations of each device that
 /// gets the message itself.
 pub(super) fn notify_member(cx: &mut Cx<'_, '_>, message: &Stanza, occupants: &[Vec<u64>]) {
-    let Some(alert) = Alert::of(message, cx.session, cx.step).filter(|_| cx.session.exists) else {
+    let Some(alert) = Alert::of(message, cx).filter(|_| cx.session.exists) else {
         return;
     };
     if occupants.is_empty() {
@@ -328,7 +381,7 @@ pub fn emit_push_needed(cx: &mut Cx<'_, '_>, client: Option<&str>, reason: Reaso
         ..
     } = alert;
     let options = cx.step.env.options;
-    events::emit(cx, EventKind::PushNeeded, || {
+    let details = |has_content: bool| {
         let mut details = json!({ "client": client, "reason": reason, "kind": kind, "from": from, "id": id, "count": count });
         // The event counts for the share of `sender`, so another server must not choose it.
         if author.is_some()
@@ -338,8 +391,15 @@ pub fn emit_push_needed(cx: &mut Cx<'_, '_>, client: Option<&str>, reason: Reaso
         {
             details["sender"] = json!(author);
         }
+        for (name, value) in alert.event_members.iter().filter(|_| has_content) {
+            details[name] = value.clone();
+        }
         details
-    });
+    };
+    for has_content in [false, true] {
+        let filter = |it: &Receiver| it.has_push_content == has_content;
+        events::emit_for(cx, EventKind::PushNeeded, filter, || details(has_content));
+    }
 }
 
 /// Handles a new stanza for the account. The last argument lists the clients that got the stanza.
@@ -356,7 +416,7 @@ fn on_stanza(cx: &mut Cx<'_, '_>, stanza: &Stanza, recipients: &[SessionId]) {
     if recipients.is_empty() && !is_for_all {
         return;
     }
-    let Some(alert) = Alert::of(stanza, cx.session, cx.step) else {
+    let Some(alert) = Alert::of(stanza, cx) else {
         return;
     };
     let session = &*cx.session;

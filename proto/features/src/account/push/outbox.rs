@@ -22,6 +22,7 @@ use muster_proto::token_bucket::{Rate, TokenBucket};
 use muster_proto::xml::{self, Build, el};
 use serde::{Deserialize, Serialize};
 
+use super::details::Details;
 use super::encrypted::{PRIORITY, Preview, next_shown};
 use super::pause::Pause;
 use super::registrations::{self, Registration};
@@ -106,7 +107,7 @@ pub(super) struct Notification {
     /// unknown, or too many.
     #[serde(default)]
     senders: BTreeSet<Jid>,
-    /// The stanza that an encrypted or direct notification shows.
+    /// The stanza that it shows, unless the app server gets only a count.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     shown: Option<Alert>,
     /// The time of the newest of these stanzas.
@@ -249,12 +250,12 @@ pub(super) fn resend(cx: &mut Cx<'_, '_>, registration: u64) {
     }
 }
 
-/// Lets the waiting notifications continue without the texts of their stanzas.
-pub(super) fn remove_texts(cx: &mut Cx<'_, '_>) {
-    for mut notification in Vec::from_iter(all(cx.session).cloned()) {
-        if notification.shown.as_mut().is_some_and(Alert::remove_text) {
-            put(cx, notification);
-        }
+/// Lets the waiting notifications continue without the texts of the selected stanzas.
+pub(super) fn remove_texts(cx: &mut Cx<'_, '_>, selects: impl Fn(&Alert) -> bool) {
+    let selected = all(cx.session).filter(|it| it.shown.as_ref().is_some_and(&selects));
+    for mut notification in Vec::from_iter(selected.cloned()) {
+        notification.shown.iter_mut().for_each(Alert::remove_text);
+        put(cx, notification);
     }
 }
 
@@ -322,11 +323,21 @@ pub(super) fn send(
     }
 
     let mut shown = included.and_then(|old| old.shown.clone());
-    if target.needs_preview() {
+    let needs_details = target.needs_details(cx);
+    if needs_details || target.needs_preview() {
         shown = alerts
             .iter()
             .fold(shown, |shown, new| next_shown(shown, new, now));
+    } else {
+        // The app server has lost its trust since the earlier notification.
+        shown = None;
     }
+    if let Some(alert) = &mut shown {
+        // A notification can wait for a day, so it keeps nothing of unbounded size.
+        alert.event_members.clear();
+        alert.details.take_if(|_| !needs_details);
+    }
+
     // A call must not ring twice.
     if let Some(sent) = included.filter(|old| old.is_sent())
         && let Some(call) = shown.as_mut().filter(|it| it.rings_until(now).is_some())
@@ -435,8 +446,8 @@ pub(super) fn retry(cx: &mut Cx<'_, '_>) {
     }
 }
 
-/// The element `<notification/>`. The app server can read neither the text nor the
-/// sender of a stanza.
+/// The element `<notification/>`. Only a trusted app server can read the text and the sender of
+/// a stanza.
 fn payload(cx: &Cx<'_, '_>, target: &Registration, notification: &Notification) -> Element {
     let messages = notification.messages;
     let shown = notification
@@ -451,17 +462,23 @@ fn payload(cx: &Cx<'_, '_>, target: &Registration, notification: &Notification) 
     });
     let priority =
         (target.wants_priority && messages > 0).then(|| el("priority", PRIORITY).text_of("high"));
+    // The settings can have changed while the notification waited.
+    let details = shown
+        .filter(|_| target.needs_details(cx))
+        .and_then(|alert| alert.details.as_deref());
     el("notification", ns::PUSH)
-        .child(encrypted.unwrap_or_else(|| summary(messages)))
+        .child(encrypted.unwrap_or_else(|| summary(messages, details)))
         .children_of(priority)
 }
 
-fn summary(messages: u32) -> Element {
+fn summary(messages: u32, details: Option<&Details>) -> Element {
     let count = Field::text("message-count").value(messages.to_string());
     let mut summary = Form::new(FormKind::Submit, ns::PUSH_SUMMARY).field(count);
     if messages > 0 {
         // App servers give a notification high priority only if it has this field.
-        summary = summary.field(Field::text("last-message-body").value("New message"));
+        let usual = || vec![Field::text("last-message-body").value("New message")];
+        let fields = details.and_then(Details::summary_fields);
+        summary.fields.extend(fields.map_or_else(usual, Vec::from));
     }
     summary.to_element()
 }

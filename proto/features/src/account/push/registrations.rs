@@ -9,7 +9,7 @@ use muster_proto::accounts::Revocation;
 use muster_proto::hooks::{Cx, IqAnswer, State, Verdict};
 use muster_proto::machine::{SessionId, Timestamp};
 use muster_proto::ns;
-use muster_proto::push::{Device, REGISTRATIONS, Service};
+use muster_proto::push::{Device, REGISTRATIONS, Service, is_trusted_gateway, provider};
 use muster_proto::sasl::tokens::device_of;
 use muster_proto::session::{Resource, Session};
 use muster_proto::stanza::{Condition, Facts, Stanza, StanzaError};
@@ -122,6 +122,18 @@ impl Registration {
     /// Whether its notifications depend on the content of a stanza.
     pub(super) fn needs_preview(&self) -> bool {
         self.encryption.is_some() || self.device.is_some()
+    }
+
+    /// Whether its notifications have a template, or go to a trusted app server. An app that has
+    /// given a key does not trust its app server.
+    pub(super) fn needs_details(&self, cx: &Cx<'_, '_>) -> bool {
+        let (options, domain) = (cx.step.options, cx.session.address.domain().as_str());
+        match &self.device {
+            Some(device) => {
+                provider(options, domain, device.service).is_some_and(|it| !it.template.is_empty())
+            }
+            None => self.encryption.is_none() && is_trusted_gateway(options, domain, &self.service),
+        }
     }
 
     fn has_token_of(&self, other: Option<&Device>) -> bool {

@@ -79,16 +79,21 @@ fn entries(client: &Resource) -> (&[Entry], &[Entry]) {
     all.split_at(all.iter().rposition(is_acked).map_or(0, |last| last + 1))
 }
 
-/// Removes the texts from the alerts of all clients.
-pub(super) fn remove_texts(cx: &mut Cx<'_, '_>) {
-    let of_client =
-        |client: &Resource| Some((client.sid, client.features.get::<Unconfirmed>()?.clone()));
+/// Removes the texts from the selected alerts of all clients.
+pub(super) fn remove_texts(cx: &mut Cx<'_, '_>, selects: impl Fn(&Alert) -> bool) {
+    let of_client = |client: &Resource| {
+        let list = client.features.get::<Unconfirmed>()?;
+        let is_concerned = list.0.iter().any(|entry| selects(&entry.alert));
+        is_concerned.then(|| (client.sid, list.clone()))
+    };
     let lists = Vec::from_iter(cx.session.resources.iter().filter_map(of_client));
 
     for (sid, Unconfirmed(entries)) in lists {
         // Each entry moves from the front of the list to its end.
         for mut entry in entries {
-            entry.alert.remove_text();
+            if selects(&entry.alert) {
+                entry.alert.remove_text();
+            }
             cx.change_client::<Unconfirmed>(sid, &(1, Some(entry)));
         }
     }

@@ -30,7 +30,7 @@ pub(super) fn own_ids(message: &Element) -> impl Iterator<Item = &str> {
 
 /// The id that clients know for a message in this archive. It differs from the id of the entry if
 /// the message was imported.
-pub(super) fn stanza_id<'a>(message: &'a Element, archive: &str) -> Option<&'a str> {
+pub(crate) fn stanza_id<'a>(message: &'a Element, archive: &str) -> Option<&'a str> {
     message
         .children()
         .find(|child| child.is("stanza-id", ns::SID) && child.attr("by") == Some(archive))?

@@ -87,6 +87,7 @@ fn a_full_share_of_an_ordinary_webhook_refuses_only_its_sender() {
         kinds,
         addresses: vec!["capulet.lit".into()],
         journal_max: None,
+        has_push_content: false,
     });
     say(&mut world, romeo, JULIET, "<body>a</body>");
     let fields = (0..QUEUES).flat_map(|it| world.store.select(EVENTS.all(events::queue("j", it))));
@@ -135,6 +136,7 @@ fn a_full_share_refuses_each_presence_that_would_cause_an_event() {
             kinds: vec![kind],
             addresses,
             journal_max: None,
+            has_push_content: false,
         });
         let full = [(
             "capulet.lit".into(),
@@ -161,6 +163,7 @@ fn webhook(kind: EventKind, address: &str) -> Receiver {
         kinds: vec![kind],
         addresses: vec![address.into()],
         journal_max: None,
+        has_push_content: false,
     }
 }
 
@@ -369,6 +372,7 @@ fn only_a_changed_subscription_is_an_event() {
         kinds,
         addresses,
         journal_max: None,
+        has_push_content: false,
     });
     let item = format!(
         "<query xmlns='{}'><item jid='{ROMEO}' name='R'/></query>",

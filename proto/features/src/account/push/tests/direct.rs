@@ -11,14 +11,14 @@ use serde_json::json;
 use super::super::registrations::FCM_STORED_MAX;
 use super::*;
 
-const APNS: &str = "service=apns device_id=aa";
+pub(super) const APNS: &str = "service=apns device_id=aa";
 const FCM: &str = "service=fcm device_id=a:b";
 const WEB: &str = "service=webpush auth=BTBZMqHH6r4Tts7J_aSIgg== \
     p256dh=BCVxsr7N_eNgVRqvHtD0zTZsEc6-VV-JvLexhqUzORcxaOzi6-AYWXvTBHm4bjyPjs7Vd8pZGH6SRpkNtoIAiw4";
 
 impl Verona {
     /// The phone is inactive, and has registered with these fields.
-    fn direct(has_content: bool, fields: &str) -> Self {
+    pub(super) fn direct(has_content: bool, fields: &str) -> Self {
         let world = crate::testing::new_world();
         let provider = |service| {
             Arc::new(Provider {
@@ -60,7 +60,7 @@ impl Verona {
 
     /// Answers the only new notification.
     #[track_caller]
-    fn reports(&mut self, outcome: Result<(), PushError>) -> DirectPush {
+    pub(super) fn reports(&mut self, outcome: Result<(), PushError>) -> DirectPush {
         let [push] = <[_; 1]>::try_from(std::mem::take(&mut self.world.pushes)).unwrap();
         self.world.arrives_stanza(push.response(outcome));
         push
@@ -71,7 +71,7 @@ impl Verona {
         self.world.pushes.is_empty()
     }
 
-    fn apns_settings(&self) -> Arc<Provider> {
+    pub(super) fn apns_settings(&self) -> Arc<Provider> {
         provider(&self.world.options, "capulet.lit", Service::Apns).unwrap()
     }
 

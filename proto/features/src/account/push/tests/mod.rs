@@ -1,6 +1,7 @@
 //! Tests of push notifications, and their common steps.
 
 mod app_server;
+mod details;
 mod devices;
 mod direct;
 mod encrypted;

@@ -284,6 +284,7 @@ fn a_program_is_told_although_the_user_has_no_registration() {
             kinds,
             addresses,
             journal_max: None,
+            has_push_content: false,
         }];
         let mut verona = Verona::with(World::with_features(options, features), true);
         before(&mut verona);
