@@ -45,8 +45,8 @@ pub use entities::{
 };
 pub use model::{
     audit, author, authorization, choices, classify, domains, federation, imported, invitations,
-    lists, maintenance, options, profile, push, registries, revisions, runtime_settings, sasl,
-    share, stun_turn, upload,
+    lists, maintenance, mucsub, options, profile, push, registries, revisions, runtime_settings,
+    sasl, share, stun_turn, upload,
 };
 pub use operations::export;
 

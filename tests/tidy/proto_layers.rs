@@ -71,6 +71,7 @@ const LAYERS: &[&[&str]] = &[
     &["model/maintenance"],
     &["model/foreign_authors"],
     &["model/author"],
+    &["model/mucsub"],
     &["model/events"],
     &["entities/machine"],
     &["entities/sm_queue"],

@@ -57,6 +57,7 @@ features! {
     account {
         rule_filters: DeliveryRules;
         blocking: Blocking;
+        mucsub: MucSub;
         sleep: Sleep;
         pubsub: Pep, PublishSubscribe;
         privileges: PrivilegedEntity, Delegation;

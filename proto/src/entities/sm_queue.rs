@@ -142,7 +142,11 @@ impl UnackedStanza {
 pub(crate) fn ends_with_session(stanza: &Stanza) -> bool {
     let is_dropped = match stanza.kind {
         Kind::Presence(_) | Kind::Message(MessageType::Groupchat | MessageType::Headline) => true,
-        Kind::Message(_) => stanza.facts.contains(Facts::RESULT) || stanza.facts.only_chat_state(),
+        Kind::Message(_) => {
+            stanza.facts.contains(Facts::RESULT)
+                || stanza.facts.only_chat_state()
+                || stanza.facts.contains(Facts::PUBSUB_EVENT | Facts::NO_STORE)
+        }
         Kind::Iq(_) => !stanza.is_request(),
     };
     is_dropped && !stanza.facts.contains(Facts::CARBON)

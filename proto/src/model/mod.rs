@@ -25,6 +25,7 @@ pub mod imported;
 pub mod invitations;
 pub mod lists;
 pub mod maintenance;
+pub mod mucsub;
 pub(crate) mod names;
 pub mod options;
 pub(crate) mod order;

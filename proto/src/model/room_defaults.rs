@@ -27,6 +27,8 @@ pub struct Defaults {
     pub change_subject: bool,
     /// Whether members can invite others to a members-only room.
     pub allow_invites: bool,
+    /// Whether users can subscribe to the room ([MucSub](crate::mucsub)).
+    pub allow_subscription: bool,
     /// The occupants who can send private messages.
     pub private_messages: PrivateMessages,
     /// The number of messages that new occupants get.
@@ -44,6 +46,7 @@ impl Defaults {
         whois: Whois::Moderators,
         change_subject: false,
         allow_invites: false,
+        allow_subscription: false,
         private_messages: PrivateMessages::Anyone,
         history_max: INITIAL_HISTORY_MAX,
     };

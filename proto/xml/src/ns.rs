@@ -187,6 +187,10 @@ pub const MUC_ROOMINFO: &str = "http://jabber.org/protocol/muc#roominfo";
 pub const MUC_REQUEST: &str = "http://jabber.org/protocol/muc#request";
 /// The form that registers a nickname with a room.
 pub const MUC_REGISTER: &str = "http://jabber.org/protocol/muc#register";
+/// MucSub, ejabberd's subscriptions to rooms.
+pub const MUCSUB: &str = "urn:xmpp:mucsub:0";
+/// Internal: the stanzas between a room and the accounts of its subscribers.
+pub const SUBSCRIBERS: &str = "urn:muster:mucsub";
 /// Mentions for people who are not in the room (XEP-0452).
 pub const MENTIONS: &str = "urn:xmpp:mmn:0";
 /// References (XEP-0372).

@@ -24,6 +24,8 @@ use muster_proto::stanza::{Condition, Facts, Stanza, StanzaError};
 use muster_proto::xml::{Build, el};
 use muster_proto::{datetime, ns};
 
+pub(crate) use queued_room_messages::on_incoming as remove_queued_in_room;
+
 /// XEP-0424.
 pub struct Retraction;
 

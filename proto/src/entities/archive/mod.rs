@@ -10,10 +10,10 @@ mod with;
 use jid::{BareJid, Jid};
 use minidom::Element;
 
-use crate::entities::machine::{Env, Machine, Step};
+use crate::entities::machine::{Env, Machine, Step, Then};
 use crate::model::archive::{DAY, Limits, next_id};
 use crate::stanza::{Stanza, StanzaError};
-use crate::store::{Log, Select, StoreError};
+use crate::store::{Log, Page, Select, StoreError};
 use crate::xml::Serialized;
 pub use full_text::search_words;
 pub use metadata::{metadata, metadata_element};
@@ -25,6 +25,9 @@ pub use search::{ArchiveQuery, LongSearch, SENDER_ID, form, result};
 const READING_POINTS: u64 = 10;
 /// Bytes of archived messages that are read for one more point.
 const BYTES_PER_POINT: usize = 64 * 1024;
+
+/// Archived messages as XML with their ids, oldest first.
+pub type Entries = Vec<(u64, Vec<u8>)>;
 
 /// A machine that has an archive.
 pub trait Archiving: Machine {
@@ -47,6 +50,23 @@ pub trait Archiving: Machine {
         F: FnOnce(&mut Self, Result<T, StoreError>, &mut Step<'_, Self>) + Send + 'static,
     {
         step.query(select, then);
+    }
+
+    /// The rooms whose messages a query with these filters also finds.
+    fn merged_rooms(&self, _with: Option<&Jid>, _after: Option<u64>, _: &Env<'_>) -> Vec<BareJid> {
+        Vec::new()
+    }
+
+    /// Adds the messages of those rooms to a page of this archive. The result exceeds the page's
+    /// limit only by entries with the same id.
+    fn merge(
+        &mut self,
+        _rooms: Vec<BareJid>,
+        (_, entries): (Page, Entries),
+        step: &mut Step<'_, Self>,
+        then: Then<Self, Result<Entries, StanzaError>>,
+    ) {
+        then(self, Ok(entries), step);
     }
 
     /// Checks at the end of a query that its sender still has access.

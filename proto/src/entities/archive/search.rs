@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::{Arc, Weak};
 
-use jid::Jid;
+use jid::{BareJid, Jid};
 use minidom::Element;
 
 use super::plan::Plan;
 use super::with::{is_author, is_with};
-use super::{Archiving, full_text};
+use super::{Archiving, Entries, full_text};
 use crate::base::codecs;
 use crate::base::datetime;
 use crate::entities::machine::{Env, Step, Timestamp, store_error};
@@ -18,7 +18,7 @@ use crate::model::address_kind::AddressKind;
 use crate::model::archive::{HISTORY, conversation, imported, is_ahead, is_possible_id, time_of};
 use crate::ns;
 use crate::stanza::{Condition, ErrorType, Facts, MessageType, Stanza, StanzaError};
-use crate::store::{Key, Page, Search};
+use crate::store::{Key, Page, Search, Select};
 use crate::xml::{Build, Serialized, el, writer};
 
 /// The maximum number of messages on one page.
@@ -59,6 +59,8 @@ pub struct ArchiveQuery {
     with: Option<Jid>,
     words: Option<Arc<Search>>,
     sender_id: Option<String>,
+    /// See [`Archiving::merged_rooms`].
+    rooms: Vec<BareJid>,
     /// Only entries with higher ids.
     after: Option<u64>,
     /// Only entries with lower ids.
@@ -166,6 +168,7 @@ impl ArchiveQuery {
             with: None,
             words: None,
             sender_id: None,
+            rooms: vec![],
             after: None,
             before: None,
             dates: None,
@@ -192,6 +195,10 @@ impl ArchiveQuery {
         }
         search.is_sparse = search.words.is_some() || search.with.is_some() && search.is_of_room();
         search.plan = Plan::new(search.chat().is_some());
+        // The API reads the archive of each room separately, and a wrapper has no words of its own.
+        if search.words.is_none() && !env.options.is_node_request(iq) {
+            search.rooms = machine.merged_rooms(search.with.as_ref(), search.after, env);
+        }
         Ok(search)
     }
 
@@ -376,23 +383,49 @@ impl ArchiveQuery {
         // Entries that the query names by id must exist (§4.1.3, §4.3.2).
         let page = Page {
             after: id.checked_sub(1),
+            before: Some(id + 1),
             limit: 1,
-            ..Page::default()
+            newest: false,
         };
-        machine.read(
-            M::log().page(&self.key.owner, page),
+        let own = M::log().page(&self.key.owner, page.clone());
+        self.read_merged(
+            (page, own),
+            machine,
             step,
-            move |machine, reply, step| match reply {
-                Ok(mut entries) if entries.first().is_some_and(|(found, _)| *found == id) => {
-                    if self.ids.contains(&id) {
-                        self.found.append(&mut entries);
-                    }
-                    self.run(machine, step);
+            move |mut this, mut entries, machine, step| {
+                if entries.is_empty() {
+                    return step.refuse(&this.iq, unknown_id(&id.to_string()));
                 }
-                Ok(_) => step.refuse(&self.iq, unknown_id(&id.to_string())),
-                Err(error) => step.refuse(&self.iq, store_error(&error)),
+                if this.ids.contains(&id) {
+                    this.found.append(&mut entries);
+                }
+                this.run(machine, step);
             },
         );
+    }
+
+    /// Reads a page with the query `own`, adds the messages of rooms, and continues. A failure
+    /// answers the query.
+    fn read_merged<M: Archiving>(
+        self,
+        (page, own): (Page, Select<Entries>),
+        machine: &mut M,
+        step: &mut Step<'_, M>,
+        then: impl FnOnce(Self, Entries, &mut M, &mut Step<'_, M>) + Send + 'static,
+    ) {
+        machine.read(own, step, move |machine, reply, step| match reply {
+            Ok(entries) if self.rooms.is_empty() => then(self, entries, machine, step),
+            Ok(entries) => machine.merge(
+                self.rooms.clone(),
+                (page, entries),
+                step,
+                Box::new(move |machine, merged, step| match merged {
+                    Ok(entries) => then(self, entries, machine, step),
+                    Err(error) => step.refuse(&self.iq, error),
+                }),
+            ),
+            Err(error) => step.refuse(&self.iq, store_error(&error)),
+        });
     }
 
     /// Answers with those of the requested entries that match the other filters. Their page is
@@ -427,6 +460,7 @@ impl ArchiveQuery {
             || self.words.is_some()
             || self.dates.is_some()
             || self.sender_id.is_some()
+            || !self.rooms.is_empty()
     }
 
     /// The other party, if the query is limited to one chat of an account.
@@ -532,14 +566,14 @@ impl ArchiveQuery {
         self.iq.result(Some(&el("fin", ns::MAM).child(set)))
     }
 
-    fn read<M: Archiving>(mut self, machine: &mut M, step: &mut Step<'_, M>) {
+    fn read<M: Archiving>(self, machine: &mut M, step: &mut Step<'_, M>) {
         // If all entries match, one entry more than the page is read: it shows whether
         // another page follows.
         let reads_many = self.is_sparse || self.max == 0;
         let limit = if reads_many {
             self.chunk
         } else {
-            self.max + 1 - self.found.len()
+            self.max.saturating_sub(self.found.len()) + 1
         };
         let page = self.next_page(limit, self.backwards);
         let log = M::log();
@@ -547,56 +581,69 @@ impl ArchiveQuery {
         let query = match (&self.words, self.chat()) {
             // Without the setting the store has no index, so a search of the API reads all entries.
             (Some(words), _) if step.options.archive_search && self.plan.uses_index() => {
-                log.search(owner, page, words.clone())
+                log.search(owner, page.clone(), words.clone())
             }
-            (_, Some(with)) => log.tagged(owner, page, conversation::with(with.as_bare_str())),
-            _ => log.page(owner, page),
+            (_, Some(with)) => {
+                log.tagged(owner, page.clone(), conversation::with(with.as_bare_str()))
+            }
+            _ => log.page(owner, page.clone()),
         };
-        machine.read(query, step, move |machine, reply, step| {
-            let mut entries = match reply {
-                Ok(entries) => entries,
-                Err(error) => return step.refuse(&self.iq, store_error(&error)),
-            };
-            let bytes = entries.iter().map(|(_, xml)| xml.len()).sum::<usize>();
-            let read = entries.len();
-            self.record_read(read, bytes, machine, step);
+        self.read_merged(
+            (page, query),
+            machine,
+            step,
+            move |this, entries, machine, step| this.examine(entries, limit, machine, step),
+        );
+    }
+
+    /// Takes the matching entries of a read with this limit, and continues or answers.
+    fn examine<M: Archiving>(
+        mut self,
+        mut entries: Entries,
+        limit: usize,
+        machine: &mut M,
+        step: &mut Step<'_, M>,
+    ) {
+        let bytes = entries.iter().map(|(_, xml)| xml.len()).sum::<usize>();
+        let read = entries.len();
+        self.record_read(read, bytes, machine, step);
+        if self.backwards {
+            entries.reverse();
+        }
+
+        let mut in_chat = 0;
+        let mut matches = 0;
+        for (id, xml) in entries {
             if self.backwards {
-                entries.reverse();
+                self.before = Some(id)
+            } else {
+                self.after = Some(id)
             }
+            let is_in_chat = self.is_in_chat(&xml);
+            in_chat += usize::from(is_in_chat);
+            if !is_in_chat || !self.matches(id, &xml, machine, step) {
+                self.is_sparse = true;
+                continue;
+            }
+            matches += 1;
+            if self.max == 0 {
+                self.count += 1;
+                continue;
+            }
+            // The next page begins behind an id, which messages of two archives can share.
+            if self.is_full(xml.len()) && self.found.last().is_none_or(|(last, _)| *last != id) {
+                return self.finish(false, machine, step);
+            }
+            self.found.push((id, xml));
+        }
+        self.plan.record(read, in_chat, matches);
 
-            let mut in_chat = 0;
-            let mut matches = 0;
-            for (id, xml) in entries {
-                if self.backwards {
-                    self.before = Some(id)
-                } else {
-                    self.after = Some(id)
-                }
-                let is_in_chat = self.is_in_chat(&xml);
-                in_chat += usize::from(is_in_chat);
-                if !is_in_chat || !self.matches(id, &xml, machine, step) {
-                    self.is_sparse = true;
-                    continue;
-                }
-                matches += 1;
-                if self.max == 0 {
-                    self.count += 1;
-                    continue;
-                }
-                if self.is_full(xml.len()) {
-                    return self.finish(false, machine, step);
-                }
-                self.found.push((id, xml));
-            }
-            self.plan.record(read, in_chat, matches);
-
-            match read < limit || self.ends_search_for_id() {
-                true if self.max == 0 => step.route(self.count_result(self.count)),
-                true => self.finish(true, machine, step),
-                false if self.may_continue(machine, step) => self.read(machine, step),
-                false => step.refuse(&self.iq, still_running()),
-            }
-        });
+        match read < limit || self.ends_search_for_id() {
+            true if self.max == 0 => step.route(self.count_result(self.count)),
+            true => self.finish(true, machine, step),
+            false if self.may_continue(machine, step) => self.read(machine, step),
+            false => step.refuse(&self.iq, still_running()),
+        }
     }
 
     /// With a match, a search for the id of a sender ends before it becomes long.

@@ -81,6 +81,19 @@ pub trait State:
     }
 }
 
+/// Reads the [fields](State::from_fields) of a state that has one JSON value for each address.
+pub(crate) fn by_address<T: DeserializeOwned>(
+    fields: &[(&str, &str)],
+) -> Option<BTreeMap<BareJid, T>> {
+    let read = |(name, json): &(&str, &str)| {
+        Some((
+            BareJid::stored(name).ok()?,
+            serde_json::from_str(json).ok()?,
+        ))
+    };
+    fields.iter().map(read).collect()
+}
+
 /// The states of all features for one account, client or room.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct States(Vec<Entry>);

@@ -46,13 +46,15 @@ impl Room {
     /// Like `shows_content`, for a user with this affiliation. The operator's delivery rules can
     /// also exclude a user who is outside the room (`decide_admission`).
     pub(super) fn admits(&self, affiliation: Affiliation, user: &Requester, env: &Env<'_>) -> bool {
-        affiliation >= self.config.reader_affiliation_min()
+        // A subscriber has given the password.
+        (affiliation >= self.config.reader_affiliation_min() || self.subscription(user).is_some())
             && !self.excludes(user, env)
             && !self.decide_admission(user, env).stops()
             || self.is_inside(user, env)
     }
 
-    /// Whether a user is in the room, administers it, or could enter it without a password.
+    /// Whether a user is in the room, is subscribed to it, administers it, or could enter it
+    /// without a password.
     pub fn shows_content(&self, user: &Requester, env: &Env<'_>) -> bool {
         self.admits(self.reader_affiliation(user, env), user, env)
     }

@@ -18,7 +18,7 @@ use minidom::Element;
 
 use super::affiliation_lists::AffiliationLists;
 use super::affiliations::{Affiliation, Entry, Role};
-use super::broadcast::{Audience, Notice};
+use super::broadcast::{Audience, Cause, Notice};
 use super::budget::changed_by;
 use super::errors::{malformed, no_occupant};
 use super::occupants::Occupant;
@@ -448,6 +448,7 @@ impl Room {
         step.route(iq.result(None));
         // `announce` tells the other occupants. It spreads many changes over several steps.
         self.announce(updates, step);
+        self.follow_subscribers(step);
         // Ends only a temporary or still locked room whose last occupant was removed.
         self.destroy_if_empty(step);
     }
@@ -655,7 +656,10 @@ impl Room {
 
         OccupantUpdate {
             occupant,
-            notice,
+            notice: Notice {
+                cause: Cause::Rank,
+                ..notice
+            },
             was_shown,
             gains_real_jids,
         }

@@ -193,13 +193,14 @@ impl Room {
             .as_ref()
         {
             Some(inviter) => (inviter != member).then(|| inviter.clone()),
-            None => {
-                // The served domain to which the room's conference service belongs.
-                let domain = env.options.conference(self.address.domain().as_str())?;
-                (domain.name != member.domain().as_str())
-                    .then(|| BareJid::stored(&domain.name).ok())?
-            }
+            None => self.operator_for(member, env),
         }
+    }
+
+    /// The served domain to which the room belongs, unless it is the user's own.
+    pub(super) fn operator_for(&self, user: &BareJid, env: &Env<'_>) -> Option<BareJid> {
+        let domain = env.options.conference(self.address.domain().as_str())?;
+        (domain.name != user.domain().as_str()).then(|| BareJid::stored(&domain.name).ok())?
     }
 
     /// The address of a member who is not in the room, found by address or registered nickname.
@@ -238,6 +239,7 @@ impl Room {
             .reserved_for(nick)
             .iter()
             .chain(self.keepers_of(nick))
+            .chain(self.subscribers_named(nick))
             .peekable();
         match holders.peek() {
             Some(_) => holders.any(|other| other != user),

@@ -13,6 +13,7 @@ use super::broadcast::deliver;
 use super::history::HistoryEntry;
 use super::rules::groups_element;
 use super::{Change, Room, Subject};
+pub use crate::entities::archive::Entries;
 use crate::entities::hooks::RoomEvent;
 use crate::entities::machine::{Env, Machine, Step, store_error};
 use crate::model::archive::HISTORY;
@@ -27,9 +28,6 @@ const AUTHOR_TAG: &[u8] = b"<x xmlns='http://jabber.org/protocol/muc#user'>";
 /// Marks the author of a message that was written while the room was anonymous. Requesters
 /// never get the mark.
 const ANONYMOUS_MARK: &[u8] = b"<status code='173'/>";
-
-/// Archived messages as XML with their ids, oldest first.
-pub type Entries = Vec<(u64, Vec<u8>)>;
 
 /// Removes the real author from a recent message. Each new occupant causes this, so the usual
 /// case needs no parsing.

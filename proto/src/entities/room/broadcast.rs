@@ -40,6 +40,19 @@ pub(super) struct Notice {
     pub versions: Option<Versions>,
     /// The `id` of the stanza that this presence answers; only for the occupant itself.
     pub id: Option<Box<str>>,
+    /// It decides which subscribers get the presence.
+    pub cause: Cause,
+}
+
+/// Why the room sends a presence.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Cause {
+    /// The occupant has changed its presence, or has left.
+    #[default]
+    Update,
+    Join,
+    /// The role or the affiliation has changed.
+    Rank,
 }
 
 /// The receivers of a presence.
@@ -129,6 +142,9 @@ impl Room {
                 deliver(stanza, to, step);
             }
         }
+        if !own {
+            self.publish_presence(who, presence, notice, step);
+        }
     }
 
     /// Sends the presence of an occupant to the others, and then to its own connections.
@@ -152,7 +168,10 @@ impl Room {
         from: &FullJid,
         step: &mut Step<'_, Self>,
     ) {
-        let notice = Notice::default();
+        let notice = Notice {
+            cause: Cause::Join,
+            ..Notice::default()
+        };
         self.send_presence(who, presence, &notice, Audience::Others, step);
         self.send_presence(who, presence, &notice, Audience::OwnExcept(from), step);
     }
@@ -229,7 +248,7 @@ impl Room {
 
     /// Sends all occupants a message that contains only status codes (XEP-0045 §10.2.1).
     pub fn broadcast_status(&self, codes: &[u16], step: &mut Step<'_, Self>) {
-        if codes.is_empty() || self.occupants.is_empty() {
+        if codes.is_empty() {
             return;
         }
 
@@ -238,6 +257,7 @@ impl Room {
             .with_from(self.address.clone())
             .with(&x);
 
+        self.publish_status(&message, step);
         deliver(message, self.occupants.receivers(), step);
     }
 
@@ -245,7 +265,7 @@ impl Room {
     /// affiliation, role and status codes.
     ///
     /// `with_jid` adds the real JID. `own` means that the receiver is the occupant itself.
-    fn presence_of(
+    pub(super) fn presence_of(
         &self,
         occupant: &Occupant,
         presence: &Stanza,

@@ -22,6 +22,7 @@ use super::versions::CHANGES_MAX;
 use crate::base::token_bucket::{Rate, TokenBucket};
 use crate::entities::archive::LongSearch;
 use crate::entities::machine::{BudgetExcess, ClusterTime, Env, Step};
+use crate::model::mucsub::Node;
 use crate::stanza::{Condition, ErrorType, Stanza, StanzaError};
 
 const MINUTE: Duration = Duration::from_secs(60);
@@ -389,7 +390,9 @@ impl Room {
             .occupants
             .session_count()
             .min(step.options.limits.room_presence_occupants_max)
-            .max(self.occupants.visible_session_count()) as u64;
+            .max(self.occupants.visible_session_count());
+        let nodes = [Node::Presence, Node::Participants, Node::Subscribers];
+        let cost = (cost + self.listener_count(&nodes)) as u64;
 
         if self.budget.take_free_presence(&user, step)
             || self
@@ -484,12 +487,13 @@ impl Room {
         step: &mut Step<'_, Self>,
     ) -> Result<(), StanzaError> {
         // The receivers also include absent members whose devices the room notifies
-        // (`notified_count`).
+        // (`notified_count`), and subscribers.
         let bytes = message.content_bytes()
             * self
                 .occupants
                 .session_count()
-                .max(self.notified_count(step));
+                .max(self.notified_count(step))
+                .max(self.listener_count(&[Node::Messages]));
         let Some(from) = message.from.as_ref().filter(|_| bytes > SENT_BYTES_FREE) else {
             return Ok(());
         };

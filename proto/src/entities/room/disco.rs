@@ -54,7 +54,9 @@ impl Room {
             .unwrap_or_default();
 
         let mut features = vec![ns::DISCO_INFO, ns::DISCO_ITEMS, ns::PING];
-        features.extend(type_features(&self.config, self.is_findable_by(user, env)));
+        let is_listed = self.is_findable_by(user, env);
+        features.extend(type_features(&self.config, is_listed, self.is_lasting()));
+        features.extend(self.allows_subscriptions().then_some(ns::MUCSUB));
         features.extend(env.features.announced(AddressKind::Room));
         features.extend(env.options.archive_search.then_some(ns::FULL_TEXT));
         features.sort_unstable();
@@ -201,7 +203,7 @@ impl Room {
 }
 
 /// The features that describe the type of the room (§16.3).
-fn type_features(config: &Config, is_listed: bool) -> [&'static str; 6] {
+fn type_features(config: &Config, is_listed: bool, is_lasting: bool) -> [&'static str; 6] {
     let either = |yes: bool, one, other| if yes { one } else { other };
 
     [
@@ -211,7 +213,7 @@ fn type_features(config: &Config, is_listed: bool) -> [&'static str; 6] {
             "muc_unsecured",
         ),
         either(is_listed, "muc_public", "muc_hidden"),
-        either(config.persistent, "muc_persistent", "muc_temporary"),
+        either(is_lasting, "muc_persistent", "muc_temporary"),
         either(config.members_only, "muc_membersonly", "muc_open"),
         either(config.moderated, "muc_moderated", "muc_unmoderated"),
         either(

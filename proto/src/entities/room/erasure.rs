@@ -11,6 +11,7 @@ use crate::entities::archive::ARCHIVE_SIZE;
 use crate::entities::hooks::RoomEvent;
 use crate::entities::machine::{Effect, Machine, Order, Step};
 use crate::model::archive::HISTORY;
+use crate::model::mucsub;
 use crate::model::site::Location;
 use crate::ns;
 use crate::stanza::{Facts, IqType, Kind, MessageType, Stanza};
@@ -32,8 +33,11 @@ pub fn erasure_writes(room: &BareJid) -> Select<Vec<Write>> {
     })
 }
 
-/// Whether a message is an entry of this room's archive, or the result of a query for one.
+/// Whether a message is an entry of this room's archive, its wrapper for a subscriber, or the
+/// result of a query for one.
 pub fn is_archived_by(room: &BareJid, message: &Stanza) -> bool {
+    let unwrapped = mucsub::unwrap(message);
+    let message = unwrapped.as_ref().unwrap_or(message);
     let is_entry = message.kind == Kind::Message(MessageType::Groupchat)
         && message.facts.contains(Facts::STANZA_ID);
     (is_entry || message.facts.contains(Facts::RESULT))
@@ -69,14 +73,15 @@ impl Room {
         });
     }
 
-    /// Asks the local accounts and the external domains of the occupants to erase the messages that
-    /// still wait there.
+    /// Asks the local accounts and the external domains of the occupants and subscribers to erase
+    /// the messages that still wait there.
     pub(super) fn erase_at_occupants(&self, step: &mut Step<'_, Self>) {
         let request = Stanza::iq(IqType::Set, "erase", Some(&el("erase", ns::INSPECTION)))
             .with_from(self.address.clone());
 
         let mut partitions = BTreeSet::new();
-        for user in BTreeSet::from_iter(self.occupants.iter().map(|it| &it.user)) {
+        let users = self.occupants.iter().map(|it| &it.user);
+        for user in BTreeSet::from_iter(users.chain(self.subscriptions().map(|it| it.0))) {
             let domain = user.domain().as_str();
             if step.options.domain(domain).is_some() {
                 step.route(request.clone().with_to(user.clone()));

@@ -60,10 +60,15 @@ pub struct HistoryEntry {
 
 impl HistoryEntry {
     /// The message as a new occupant gets it.
+    fn delayed(&self, room: &BareJid, is_anonymous: bool) -> Stanza {
+        self.as_sent(room, is_anonymous).with(&delay(room, self.at))
+    }
+
+    /// The message as the occupants have got it.
     ///
     /// It loses the `<x/>` with the real JID of its author. In an anonymous room, `hide_stamps`
     /// also replaces real addresses in its `<delay/>` elements.
-    fn delayed(&self, room: &BareJid, is_anonymous: bool) -> Stanza {
+    pub(super) fn as_sent(&self, room: &BareJid, is_anonymous: bool) -> Stanza {
         let mut stanza = self.stanza.clone();
         remove_author(&mut stanza);
 
@@ -77,7 +82,7 @@ impl HistoryEntry {
             hide_stamps(&mut stanza);
         }
 
-        stanza.with(&delay(room, self.at))
+        stanza
     }
 }
 

@@ -6,17 +6,33 @@ use jid::{BareJid, Jid};
 use super::affiliations::{Affiliation, Entry};
 use super::anonymity::hide_sender;
 use super::archived::add_author;
+use super::join::nickname;
 use super::key::RoomKey;
 use super::quota::QuotaOwner;
+use super::settings::Settings;
+use super::subscribers::Subscriber;
 use super::{Room, Subject};
 use crate::entities::hooks::{FeatureChange, State};
 use crate::entities::machine::{Machine, Timestamp};
+use crate::entities::session::subscribed_rooms::SubscribedRoom;
 use crate::form::{Field, Form, FormKind};
+use crate::model::accounts::references::is_local;
+use crate::model::archive::next_id;
+use crate::model::mucsub::{ALLOW_FIELD, Subscription};
 use crate::model::options::{Limits, Options};
 use crate::ns;
 use crate::stanza::{Facts, Kind, MessageType, Stanza};
 use crate::store::Write;
 use crate::xml::{Build, el};
+
+/// The writes of an imported subscription.
+pub struct SubscriptionWrites {
+    /// The record of the room, and the index that leads from the user to the room.
+    pub of_room: Vec<Write>,
+    /// The record of a local user's account. No entity of that account may run meanwhile. Without
+    /// this write, the account learns of the subscription at the room's first stanza.
+    pub of_account: Option<Write>,
+}
 
 /// A persistent room that is being built outside the cluster.
 pub struct ImportedRoom(Room);
@@ -111,6 +127,56 @@ impl ImportedRoom {
             .into_iter()
             .filter(is_stored)
             .collect()
+    }
+
+    /// Allows subscriptions, and returns the write of the room's settings. Otherwise the room would
+    /// drop its subscribers.
+    pub fn allow_subscriptions(&mut self) -> Write {
+        let states = &mut self.0.features;
+        let mut settings = states.get::<Settings>().cloned().unwrap_or_default();
+        settings.set_flag(ALLOW_FIELD, true);
+        states.apply(FeatureChange::new::<Settings>(&settings));
+        self.0
+            .feature_write(Settings::NAME, self.0.features.json(Settings::NAME))
+    }
+
+    /// The writes of one subscription. `None`: its nickname is invalid.
+    ///
+    /// The user gets no message from before `now` as an offline message. With `shows_older`, the
+    /// user's archive shows those messages. That suits a server that has stored no copies there.
+    pub fn subscription_writes(
+        &self,
+        user: &BareJid,
+        mut subscription: Subscription,
+        now: Timestamp,
+        shows_older: bool,
+        options: &Options,
+    ) -> Option<SubscriptionWrites> {
+        let room = &self.0.address;
+        let jid = room.with_resource_str(&subscription.nick).ok()?;
+        nickname(&jid).ok()?;
+        jid.resource().as_str().clone_into(&mut subscription.nick);
+
+        let position = next_id(0, now);
+        let is_local = is_local(user, options);
+        // ejabberd lets each subscriber write.
+        let record = Subscriber {
+            has_voice: true,
+            ..Subscriber::default()
+        };
+        let start = if shows_older { 0 } else { position };
+        let record = record.with(Some(subscription.clone()), start, is_local);
+
+        let of_account = SubscribedRoom {
+            position,
+            subscription: Some(subscription),
+            is_chosen: true,
+            end: None,
+        };
+        Some(SubscriptionWrites {
+            of_room: self.0.subscriber_writes(user, Some(&record), options),
+            of_account: is_local.then(|| SubscribedRoom::write(Some(&of_account), user, room)),
+        })
     }
 
     /// Whether only moderators see real addresses.

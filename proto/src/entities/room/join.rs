@@ -186,14 +186,7 @@ impl Room {
         };
 
         if !self.exists() {
-            self.create(true, step);
-            let granted_by = Some(user.account.clone());
-            let owner = Entry {
-                affiliation: Affiliation::Owner,
-                granted_by,
-                ..Entry::default()
-            };
-            self.set_affiliation(&user, Some(owner), Some(&user), step);
+            self.create_for(&user, step);
 
             // Starts the timer that unlocks the room if the creator never asks for the form.
             // Meanwhile the store tells whether the creator may have another persistent room.
@@ -262,6 +255,17 @@ impl Room {
         // If the API manages this member, the nickname stays reserved after the member leaves.
         self.keep_chosen_nick(&occupant, step);
         self.notify_features(&RoomEvent::Joined(&occupant), step);
+    }
+
+    /// Creates the room, locked and with this user as its room owner (§10.1).
+    pub(super) fn create_for(&mut self, user: &BareJid, step: &mut Step<'_, Self>) {
+        self.create(true, step);
+        let owner = Entry {
+            affiliation: Affiliation::Owner,
+            granted_by: Some(user.clone()),
+            ..Entry::default()
+        };
+        self.set_affiliation(user, Some(owner), Some(user), step);
     }
 
     /// Sends a new occupant everything that it gets on entering, in the order of §7.1.

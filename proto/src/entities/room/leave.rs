@@ -222,23 +222,35 @@ impl Room {
     pub(super) fn destroyed(&mut self, step: &mut Step<'_, Self>) {
         let was_listed = self.is_listed();
         self.notify_features(&RoomEvent::Destroying, step);
+        self.forget_subscribers(step);
         self.commit(Change::Destroyed, step);
         // Removes a public temporary room from the domain's list of rooms.
         self.relist(was_listed, step);
     }
 
-    /// A temporary room ends with its last occupant (§7.14). So does a new room that is still
+    /// A temporary room ends with its last occupant or subscriber (§7.14). So does a new room that is still
     /// locked, because it is not stored yet.
     pub(super) fn destroy_if_empty(&mut self, step: &mut Step<'_, Self>) {
         let is_temporary = match self.stage() {
             Stage::Absent => return,
             Stage::Locked => true,
-            Stage::Open => !self.config.persistent,
+            Stage::Open => !self.is_lasting() && !self.has_subscribers(),
         };
         // The room may become persistent by the change that is being written. `store_then` calls
         // this function again after the write.
-        if is_temporary && self.occupants.is_empty() && !self.writing.is_busy() {
-            self.destroyed(step);
+        if !is_temporary || !self.occupants.is_empty() || self.writing.is_busy() {
+            return;
         }
+
+        // The room was stored for its subscribers.
+        if self.config.persistent {
+            if step.options.is_held(&self.address) {
+                return;
+            }
+            let mut writes = self.remove_all_writes(step);
+            writes.push(self.identity(step).clear());
+            step.persist(writes);
+        }
+        self.destroyed(step);
     }
 }

@@ -12,18 +12,19 @@
 use std::collections::BTreeMap;
 
 use jid::nickname::Nickname;
-use jid::{BareJid, FullJid};
+use jid::{BareJid, FullJid, Jid};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::Room;
-use super::affiliations::Affiliation;
+use super::affiliations::{Affiliation, Role};
 use super::errors::{lists_full, not_inside};
 use super::join::{nickname, nickname_taken};
 use super::nick_index::NickIndex;
 use super::occupants::{Occupant, OccupantSession};
+use crate::entities::hooks::state::by_address;
 use crate::entities::hooks::{State, States};
-use crate::entities::machine::Step;
+use crate::entities::machine::{Env, Step};
 use crate::model::accounts::references::is_local;
 use crate::model::authorization::Requester;
 use crate::stanza::{PresenceType, Stanza, StanzaError};
@@ -63,15 +64,8 @@ impl State for KeptNicks {
     }
 
     fn from_fields(fields: &[(&str, &str)]) -> Option<Self> {
-        let read = |(user, json): &(&str, &str)| {
-            Some((
-                BareJid::stored(user).ok()?,
-                serde_json::from_str(json).ok()?,
-            ))
-        };
-
         Some(Self {
-            by_user: fields.iter().map(read).collect::<Option<_>>()?,
+            by_user: by_address(fields)?,
             ..Self::default()
         })
     }
@@ -254,10 +248,22 @@ impl Room {
         }
 
         let jid = self.assign_nick(&user, step)?;
-        let affiliation = self.affiliation(&user, step);
-        // A moderator can have taken the voice of another device.
+        self.absent_occupant(jid, from, Role::None, step)
+    }
+
+    /// The occupant `jid` that stands for the sender `from` outside the room. Its role is at least
+    /// `least`, unless a moderator has taken the voice of another device.
+    pub(super) fn absent_occupant(
+        &self,
+        jid: FullJid,
+        from: &Jid,
+        least: Role,
+        env: &Env<'_>,
+    ) -> Result<Occupant, StanzaError> {
+        let user = Requester::of(from);
+        let affiliation = self.affiliation(&user, env);
         let roles = self.occupants.of_user(&user).map(|occupant| occupant.role);
-        let role = roles.fold(affiliation.default_role(&self.config), Ord::min);
+        let role = roles.fold(affiliation.default_role(&self.config).max(least), Ord::min);
 
         let client = FullJid::try_from(from.clone()).or_else(|_| user.with_resource_str("api"))?;
         let sessions = vec![OccupantSession {

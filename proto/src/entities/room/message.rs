@@ -16,6 +16,7 @@ use super::broadcast::deliver;
 use super::errors::{malformed, no_occupant, no_room, not_inside};
 use super::history::is_archivable;
 use super::join::nickname;
+use super::occupants::Occupant;
 use super::rules::groups_element;
 use super::{Change, Room, Stage, Subject, addressee};
 use crate::entities::events;
@@ -23,16 +24,18 @@ use crate::entities::hooks::{RoomCx, RoomEvent, RoomFilter, Verdict};
 use crate::entities::machine::{Env, Machine, Step};
 use crate::model::archive;
 use crate::model::author;
+use crate::model::authorization::Requester;
 use crate::model::classify::classify;
 use crate::model::events::journal;
+use crate::model::mucsub::Node;
 use crate::ns;
 use crate::stanza::{Condition, Facts, MessageType, Stanza, StanzaError};
 use crate::store::QueueState;
 use crate::xml::el;
 
-/// Only a message without a body changes the subject (§8.1).
+/// Whether the message changes the subject (§8.1).
 pub(super) fn changes_subject(message: &Stanza) -> bool {
-    message.facts & (Facts::SUBJECT | Facts::BODY | Facts::THREAD) == Facts::SUBJECT
+    Node::of(message) == Node::Subject
 }
 
 impl Room {
@@ -47,6 +50,20 @@ impl Room {
             && let Some(invited) = stanza.child("invited", ns::OCCUPANTS)
         {
             return self.admit_invitee(stanza, invited, step);
+        }
+
+        // A subscriber counts as an occupant until the message is handled.
+        if let Some(from) = stanza
+            .from
+            .as_ref()
+            .filter(|_| self.sender(&stanza).is_none())
+            && let Some(subscriber) = self.absent_subscriber(from, step)
+            && self.shows_content(&Requester::of(from), step)
+        {
+            self.absent_sender = Some(Box::new(subscriber));
+            self.message(kind, stanza, step);
+            self.absent_sender = None;
+            return;
         }
 
         // For all but its owner a locked room does not exist (§17.2).
@@ -281,6 +298,7 @@ impl Room {
         self.mark(said, author, is_kept.then_some(id), step);
 
         deliver(said.clone(), self.occupants.receivers(), step);
+        self.publish_message(said, is_kept.then_some(id), step);
         self.add_to_history(said, id, step);
         events::rooms::on_message(self, said, is_kept.then_some(id), None, step);
         is_kept
@@ -329,7 +347,8 @@ impl Room {
         stanza
     }
 
-    /// Forwards a message from one occupant to all clients of the occupant `nick` (§7.5).
+    /// Forwards a message from one occupant to all clients of the occupant `nick` (§7.5), or to the
+    /// account of the subscriber `nick`.
     fn private_message(
         &mut self,
         kind: MessageType,
@@ -347,7 +366,14 @@ impl Room {
             );
         }
 
-        let Some(target) = self.occupants.by_nickname(nick) else {
+        let occupant = self.occupants.by_nickname(nick);
+        let subscriber = self.user_named(nick).filter(|_| occupant.is_none());
+        let subscriber = subscriber.and_then(|user| self.absent_subscriber(user, step));
+        // The rules keep separated users from being occupants together, but not subscribers.
+        let is_reachable = |it: &&Occupant| {
+            step.options.rules.is_empty() || !self.hides_author(&sender.user, &it.user, step)
+        };
+        let Some(target) = occupant.or(subscriber.as_ref().filter(is_reachable)) else {
             return step.refuse(&stanza, no_occupant());
         };
         if !self.config.allows_private_messages(sender.role) {
@@ -370,7 +396,10 @@ impl Room {
         self.mark(&mut private, self.author(&sender.user, step), None, step);
 
         let user = target.user.clone();
-        let receivers = target.receivers().collect();
+        let receivers = match occupant {
+            Some(occupant) => occupant.receivers().collect(),
+            None => vec![user.clone().into()],
+        };
         events::rooms::on_message(self, &private, None, Some(&user), step);
         deliver(private, receivers, step);
         // An error in reply to this message must not remove the receiver from the room.

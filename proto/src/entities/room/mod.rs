@@ -65,6 +65,10 @@ mod shared_groups;
 mod site_repair;
 mod store_requests;
 mod stored_names;
+mod subscriber_events;
+mod subscriber_reads;
+mod subscribers;
+mod subscribing;
 mod unaffiliated;
 mod unlock;
 mod versions;
@@ -252,6 +256,8 @@ pub(crate) fn state_kinds() -> Vec<StateKind> {
         StateKind::of::<quota::QuotaOwner>(),
         StateKind::of::<settings::Settings>(),
         StateKind::of::<site_repair::RestoredSessions>(),
+        StateKind::of::<subscribers::Announced>(),
+        StateKind::of::<subscribers::Subscribers>(),
         StateKind::of::<versions::WantsVersions>(),
     ]
 }
@@ -476,6 +482,15 @@ impl Room {
         self.stage() != Stage::Absent
     }
 
+    /// For everybody except its owners a locked room does not exist (§7.2.10).
+    fn is_found_by(&self, user: &Requester, env: &Env<'_>) -> bool {
+        match self.stage() {
+            Stage::Absent => false,
+            Stage::Locked => self.affiliation(user, env) >= Affiliation::Owner,
+            Stage::Open => true,
+        }
+    }
+
     /// Handles a stanza, at once or after an answer of the store.
     fn handle_stanza(&mut self, mut stanza: Stanza, step: &mut Step<'_, Self>) {
         // `is_damaged`: the load found an unreadable stored value. The room's
@@ -523,6 +538,9 @@ impl Room {
             // has stored sessions.
             self.create_key(step);
             self.restore_kept_sessions(step);
+            if self.subscriber_records().next().is_some() {
+                self.announce_subscribers(step);
+            }
         }
 
         // Removes the occupants that the operator's delivery rules no longer permit.
@@ -588,13 +606,11 @@ impl Room {
             };
         }
 
-        // For everybody except its owner a locked room does not exist (§7.2.10).
-        let is_found = match self.stage() {
-            Stage::Absent => false,
-            Stage::Locked => self.affiliation(&user, step) >= Affiliation::Owner,
-            Stage::Open => true,
-        };
-        if !is_found {
+        if (kind, payload) == (IqType::Set, Some((ns::MUCSUB, "subscribe"))) {
+            return self.subscribe(iq, &user, step);
+        }
+
+        if !self.is_found_by(&user, step) {
             return step.refuse(&iq, errors::no_room());
         }
 
@@ -610,11 +626,25 @@ impl Room {
             // An account asks that one of its sessions stays in the room through a restart
             // (`kept_sessions.rs`).
             (IqType::Set, Some((ns::OCCUPANTS, "keep"))) => self.keep_session(&iq, step),
-            (IqType::Set, Some((ns::MUC_ADMIN | ns::MUC_OWNER | ns::REGISTER, "query")))
-                if self.writing.is_busy() =>
-            {
+            (IqType::Get, Some((ns::MUCSUB, "subscriptions"))) => {
+                self.list_subscribers(&iq, &user, step)
+            }
+            (IqType::Get, Some((ns::MUCSUB, _))) => {
+                step.refuse(&iq, errors::malformed("its type must be set"))
+            }
+            (IqType::Get, Some((ns::SUBSCRIBERS, "read"))) => {
+                self.read_for_subscriber(iq, user.account, step)
+            }
+            (
+                IqType::Set,
+                Some(
+                    (ns::MUC_ADMIN | ns::MUC_OWNER | ns::REGISTER, "query")
+                    | (ns::MUCSUB, "unsubscribe"),
+                ),
+            ) if self.writing.is_busy() => {
                 self.defer_request(iq, step);
             }
+            (IqType::Set, Some((ns::MUCSUB, "unsubscribe"))) => self.unsubscribe(&iq, &user, step),
             (IqType::Set, Some((ns::MUC_ADMIN, "query"))) => self.administer(iq, &user, step),
             (IqType::Set, Some((ns::MUC_OWNER, "query"))) => {
                 self.handle_owner_request(iq, &user, step)
@@ -634,9 +664,13 @@ impl Room {
         }
     }
 
-    /// The number of records in the state of the room: occupants, affiliations and messages.
+    /// The number of records in the state of the room: occupants, affiliations, subscribers and
+    /// messages.
     pub fn records(&self) -> usize {
-        self.occupants.session_count() + self.affiliations.len() + self.history.iter().count()
+        self.occupants.session_count()
+            + self.affiliations.len()
+            + self.subscriber_records().count()
+            + self.history.iter().count()
     }
 
     /// Takes out the state that a snapshot lacks, before the entity compresses a quiet room.
@@ -706,7 +740,15 @@ impl Room {
 
     /// The id that the next message gets in the history.
     pub(crate) fn next_message_id(&self, now: Timestamp) -> u64 {
-        crate::model::archive::next_id(self.history.last_id(), now)
+        let next_id = |last| crate::model::archive::next_id(last, now);
+        if !self.has_subscribers() {
+            return next_id(self.history.last_id());
+        }
+
+        // The archives of subscribers merge these ids with others. So each room begins at another
+        // place within the millisecond.
+        let place = u64::from(muster_ids::Slot::of(self.address.as_str().as_bytes()).0) % 900 + 50;
+        next_id(self.history.last_id().max(next_id(0) + place))
     }
 
     /// Whether the room remains after the last occupant has left.

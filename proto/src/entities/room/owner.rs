@@ -225,6 +225,7 @@ impl Room {
         let old = self.config.clone();
         let was_locked = self.stage() == Stage::Locked;
         let was_listed = self.is_listed();
+        let was_lasting = self.is_lasting();
         let old_listing = self.present_listing();
 
         self.commit(Change::Configured(config), step);
@@ -258,7 +259,11 @@ impl Room {
         self.adapt_occupants(&old, step);
         self.remove_outsiders(step);
         if !was_locked {
-            self.broadcast_status(&codes(&old, &self.config, settings.is_some()), step);
+            // Occupants do not notice that a temporary room is stored for its subscribers.
+            let persistent = self.config.persistent;
+            let differs = settings.is_some() || was_lasting != self.is_lasting();
+            let codes = codes(&Config { persistent, ..old }, &self.config, differs);
+            self.broadcast_status(&codes, step);
         }
     }
 
@@ -357,6 +362,8 @@ impl Room {
                 };
                 room.send_presence(&occupant, &unavailable(), &notice, Audience::Own, step);
             }
+
+            room.publish_destruction(&notice, step);
 
             if room.config.persistent {
                 // Messages can have been archived while the store removed the archive.

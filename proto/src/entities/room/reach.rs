@@ -15,6 +15,7 @@ use crate::entities::machine::{Env, Machine, Step};
 use crate::form::{Field, Form, invalid_value};
 use crate::model::authorization::Requester;
 use crate::model::lists::Listing;
+use crate::model::mucsub::ALLOW_FIELD;
 use crate::model::options::Options;
 use crate::stanza::StanzaError;
 
@@ -122,6 +123,7 @@ impl Room {
 
         let mut settings = Settings::default();
         settings.set_reach(Reach::initial(step.options, may_list));
+        settings.set_flag(ALLOW_FIELD, step.options.rooms.allow_subscription);
         if settings != Settings::default() {
             self.change_state::<Settings>(&settings, step);
         }

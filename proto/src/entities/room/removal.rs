@@ -56,6 +56,7 @@ impl Room {
         // records of sessions at other sites, and open invitations.
         self.notify_features(&RoomEvent::AccountRemoved(&user), step);
         self.release_nicks(&user, step);
+        self.forget_subscriber(&user, step);
         self.forget_lost(&user, step);
         self.close_invitations_of(&user, step);
 
@@ -64,6 +65,7 @@ impl Room {
             self.stop_counting_for(&user, step);
             step.persist(vec![references::confirmation(&user, &self.address)]);
         }
+        self.destroy_if_empty(step);
     }
 
     /// Whether a group grants this persistent room, a rule exempts it, or a domain lists it as a

@@ -131,6 +131,12 @@ impl Room {
         to_room.and(others.map(|other| self.meeting(user, other).decide(env.options)))
     }
 
+    /// Whether a rule forbids this room to a user, whoever is in it.
+    pub(super) fn is_forbidden_to(&self, user: &BareJid, env: &Env<'_>) -> bool {
+        let traffic = Traffic::new(TrafficKind::Room, user, &self.address);
+        !env.options.rules.is_empty() && traffic.decide(env.options).stops()
+    }
+
     /// Sends a message that the room has made for a user, such as an invitation, unless a
     /// delivery rule forbids it.
     ///

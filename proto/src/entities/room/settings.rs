@@ -113,6 +113,7 @@ impl Room {
             }
         }
 
+        self.adapt_to_subscribers(form, config, &mut new)?;
         Ok((new != old).then_some(new))
     }
 }

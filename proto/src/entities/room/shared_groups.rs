@@ -194,6 +194,7 @@ impl Room {
         })
         // Leaves out the members who may not read the room, for example because of a delivery rule.
         .filter(|user| self.shows_content(&Requester::of(user), env))
+        .filter(|user| !self.gets_wrapped_messages(user))
         .collect()
     }
 
@@ -218,6 +219,7 @@ impl Room {
             self.granted.names = step.options.inbox.then(NickIndex::default);
         }
         self.granted.lists = lists;
+        self.follow_subscribers(step);
 
         match known {
             Some(_) => self.granted.due = Some(step.now),
@@ -244,6 +246,7 @@ impl Room {
         // The operator's delivery rules can name groups, so they are checked again.
         self.follow_rules(step);
         self.end_registrations(step);
+        self.follow_subscribers(step);
 
         // More than `CHANGES_MAX` changes of absent users are not announced at all. `since` is
         // `None` if no client uses versions.

@@ -57,7 +57,7 @@ impl Room {
     /// persistent before it is unlocked, also if the operator's default is a persistent room.
     pub(super) fn offered_config(&self, env: &Env<'_>) -> Config {
         let is_default = env.options.rooms.persistent && !self.findings.stays_temporary;
-        let persistent = self.config.persistent || (self.stage() == Stage::Locked && is_default);
+        let persistent = self.is_lasting() || (self.stage() == Stage::Locked && is_default);
         Config {
             persistent,
             ..self.config.clone()

@@ -182,11 +182,10 @@ impl Room {
             return;
         }
 
-        let may_see = |occupant: &&Occupant| {
+        let may_see = |reader: Affiliation| {
             let is_visible = |list| {
-                list == Affiliation::None
-                    // `|| true` says that the reader is in the room.
-                    || self.config.is_list_visible(list, occupant.affiliation, || true)
+                // `|| true` says that the reader is in the room.
+                list == Affiliation::None || self.config.is_list_visible(list, reader, || true)
             };
             is_visible(Affiliation::Member) && is_visible(old) && is_visible(new)
         };
@@ -204,9 +203,12 @@ impl Room {
         let receivers = self
             .occupants
             .iter()
-            .filter(may_see)
+            .filter(|it| may_see(it.affiliation))
             .flat_map(Occupant::receivers)
             .collect();
+        if new != old {
+            self.publish_affiliation(user, &message, may_see, step);
+        }
         deliver(message, receivers, step);
     }
 }

@@ -157,8 +157,8 @@ pub fn of_room(room: &Room, stanza: &Stanza, env: &Env<'_>) -> Decision {
     let nick = traffic
         .to
         .resource()
-        .filter(|_| is_private && room.has_client(traffic.from));
-    let target = nick.and_then(|nick| room.occupant(nick.as_str()));
+        .filter(|_| is_private && room.takes_part(traffic.from));
+    let target = nick.and_then(|nick| room.user_named(nick.as_str()));
     let Some(target) = target else {
         // An administrator can act from outside, and the occupants read the reason.
         let has_reason =
@@ -167,7 +167,7 @@ pub fn of_room(room: &Room, stanza: &Stanza, env: &Env<'_>) -> Decision {
             .and(has_reason.then(|| room.decide_admission(&traffic.from.to_bare(), env)));
     };
     let mut to_user = Traffic {
-        to: &target.user,
+        to: target,
         room: Some(&room.address),
         ..traffic
     }

@@ -2,12 +2,12 @@
 
 use jid::{BareJid, Jid};
 
-use crate::entities::archive::{Archiving, LongSearch, reading_points};
-use crate::entities::machine::{Env, Step};
+use crate::entities::archive::{Archiving, Entries, LongSearch, reading_points};
+use crate::entities::machine::{Env, Step, Then};
 use crate::entities::session::Session;
 use crate::model::archive::ARCHIVE;
-use crate::stanza::Stanza;
-use crate::store::Log;
+use crate::stanza::{Stanza, StanzaError};
+use crate::store::{Log, Page};
 
 /// Whether a check of the limits of an account's archive is in progress.
 #[derive(Clone, Debug, Default)]
@@ -30,6 +30,20 @@ impl Archiving for Session {
         if let Some(sid) = self.resources.sid_of(result.to.as_ref()) {
             self.deliver(sid, result, step);
         }
+    }
+
+    fn merged_rooms(&self, with: Option<&Jid>, after: Option<u64>, env: &Env<'_>) -> Vec<BareJid> {
+        self.archived_rooms(with, after, env)
+    }
+
+    fn merge(
+        &mut self,
+        rooms: Vec<BareJid>,
+        own: (Page, Entries),
+        step: &mut Step<'_, Self>,
+        then: Then<Self, Result<Entries, StanzaError>>,
+    ) {
+        self.merge_rooms(rooms, own, step, then);
     }
 
     fn retention_check_running(&mut self) -> &mut bool {

@@ -217,6 +217,7 @@ impl Session {
         let first = step.out.effects.len();
 
         match stanza.kind {
+            Kind::Message(_) if self.handle_room_notice(&stanza, step) => {}
             // The copies for several clients are marked as one message, so that it is not delivered
             // again once any client has it.
             Kind::Message(_) => self.with_shared_delivery(step, |session, step| {
@@ -416,6 +417,10 @@ impl Session {
         error: StanzaError,
         step: &mut Step<'_, Self>,
     ) {
+        if self.defer_room_copy(message, step) {
+            return;
+        }
+
         // If this owner dies, the next owner must not deliver the message to a later session.
         if self.exists {
             self.commit(Change::InputRecorded, step);

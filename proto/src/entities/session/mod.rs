@@ -50,6 +50,8 @@ pub(crate) mod stored_copies;
 pub mod strangers;
 pub mod stream_management;
 pub mod submission;
+mod subscribed_archives;
+pub(crate) mod subscribed_rooms;
 mod subscribing;
 pub mod subscription;
 pub mod subscription_repair;
@@ -217,6 +219,8 @@ pub(crate) fn state_kinds() -> Vec<StateKind> {
         StateKind::of::<stored_copies::StoredCopies>(),
         StateKind::of::<strangers::OfflineSenders>(),
         StateKind::of::<submission::RefusedSubmissions>(),
+        StateKind::of::<subscribed_rooms::Behind>(),
+        StateKind::of::<subscribed_rooms::SubscribedRooms>(),
         StateKind::of::<suspension::Disabled>(),
         StateKind::of::<unreplicated::StalePresence>(),
         StateKind::of::<verifiers::KeptVerifier>(),

@@ -15,6 +15,7 @@ use crate::model::archive;
 use crate::model::classify::classify;
 use crate::ns;
 use crate::stanza::{Condition, Facts, Stanza};
+use crate::store::Write;
 use crate::xml::{Build, el};
 pub use counters::Offline;
 
@@ -71,26 +72,37 @@ impl Session {
             stanza.push(&delay(domain.as_str(), step.date, Some("Offline Storage")));
         }
 
-        let id = self.offline.next_id(step.date);
-        let mut writes = vec![OFFLINE.append(&self.address, id, &stanza)];
-        if self.offline.is_empty() {
-            writes.push(WAITING.set(domain.as_str(), &self.address, &()));
-        }
         // Strangers have a limited share of a filling store (`strangers.rs`), so their
         // messages are counted.
-        writes.extend(self.count_sender(&stanza, step));
-
-        self.commit(Change::OfflineStored(id), step);
+        let counts = self.count_sender(&stanza, step);
+        let id = self.append_offline(stanza.clone(), counts, step);
         if is_new {
             self.notify_features(None, &Event::StoredOffline(&stanza, id), step);
         }
 
+        true
+    }
+
+    /// Adds a message to the offline store, in one batch with a further write. Returns its id.
+    pub(super) fn append_offline(
+        &mut self,
+        stanza: Stanza,
+        further: Option<Write>,
+        step: &mut Step<'_, Self>,
+    ) -> u64 {
+        let id = self.offline.next_id(step.date);
+        let mut writes = vec![OFFLINE.append(&self.address, id, &stanza)];
+        if self.offline.is_empty() {
+            writes.push(WAITING.set(self.address.domain().as_str(), &self.address, &()));
+        }
+        writes.extend(further);
+
+        self.commit(Change::OfflineStored(id), step);
         self.transient.delivery.keep_unwritten(id, stanza);
         step.persist_then(writes, move |session, step| {
             session.offline_written(id, step)
         });
-
-        true
+        id
     }
 
     /// The offline store is full. An archived message is accepted, because the user finds it in the

@@ -68,6 +68,7 @@ impl Session {
             .resources
             .get(sid)
             .is_some_and(|resource| !resource.is_available());
+        let took_messages = self.takes_messages();
 
         self.commit(
             Change::Presence(sid, Some((stanza.clone(), priority))),
@@ -100,6 +101,9 @@ impl Session {
 
         // With this presence or priority, the client may now take the stored messages.
         self.deliver_offline(step);
+        if !took_messages && self.takes_messages() {
+            self.begin_catching_up(step);
+        }
     }
 
     /// The probe of a client that needs the presence and the last items of contacts.

@@ -25,7 +25,7 @@ pub enum Relation {
     /// An address in the roster, a client of the user, or the user's server.
     Contact,
     /// An address to which a client sends its presence directly: mostly a room that
-    /// the user has entered.
+    /// the user has entered. A room to which the user has subscribed counts too.
     Room,
     /// Any other address.
     Stranger,
@@ -84,7 +84,9 @@ impl Session {
         }
 
         let mut directed = self.resources.iter().flat_map(|client| &client.directed);
-        if directed.any(|to| to.node() == other.node() && to.domain() == other.domain()) {
+        if directed.any(|to| to.node() == other.node() && to.domain() == other.domain())
+            || self.has_chosen_room(other)
+        {
             Relation::Room
         } else {
             Relation::Stranger

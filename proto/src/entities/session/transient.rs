@@ -135,6 +135,7 @@ impl Session {
         // unacknowledged stanzas has overflowed in this step end.
         self.deliver_unwritten(step);
         self.end_overflowing(step);
+        self.catch_up(step);
         self.charge_fanout(&step.out.effects[first..], step);
 
         let is_plain = |effect: &Effect<Self>| match effect {

@@ -278,20 +278,23 @@ impl Session {
         }
     }
 
+    /// No new delivery is needed if another client has the message or still has it queued, if it is
+    /// still in the offline store, or if it is the result of an archive query.
+    pub(super) fn needs_redelivery(&self, queued: &UnackedStanza) -> bool {
+        let is_held = |managed: &SmQueue| managed.holds(queued.copy_group);
+        !(queued.is_delivered_elsewhere()
+            || queued.offline_id > 0
+            || self.resources.queues().any(is_held)
+            || queued.stanza.facts.contains(Facts::RESULT))
+    }
+
     /// Delivers the unacknowledged stanzas of an ended session again, in order, as if the session
     /// had never existed.
-    pub(super) fn redeliver(&mut self, unacked: Vec<UnackedStanza>, step: &mut Step<'_, Self>) {
-        for queued in unacked {
-            let is_held = |share| self.resources.queues().any(|managed| managed.holds(share));
+    pub(super) fn redeliver(&mut self, mut unacked: Vec<UnackedStanza>, step: &mut Step<'_, Self>) {
+        self.return_to_rooms(&mut unacked, step);
 
-            let is_result = queued.stanza.facts.contains(Facts::RESULT);
-            // No new delivery is needed if another client has the message or still has it queued,
-            // if it is still in the offline store, or if it is the result of an archive query.
-            if queued.is_delivered_elsewhere()
-                || queued.offline_id > 0
-                || is_held(queued.copy_group)
-                || is_result
-            {
+        for queued in unacked {
+            if !self.needs_redelivery(&queued) {
                 continue;
             }
 

@@ -10,6 +10,7 @@ use jid::Jid;
 
 use crate::entities::events::is_wanted_offline;
 use crate::entities::pubsub::last;
+use crate::model::mucsub::Link;
 use crate::model::options::{HostKind, Options};
 use crate::model::registries::Registries;
 use crate::stanza::{Facts, Kind, MessageType, PresenceType, Stanza};
@@ -46,6 +47,12 @@ impl Unloaded {
                 Self::of_user(stanza, from, to, options)
             }
             Some(HostKind::PubSub) if is_event(stanza) && !is_wanted_offline(stanza, options) => {
+                Self::Skip(None)
+            }
+            Some(HostKind::Rooms)
+                if (is_event(stanza) || Link::of_passed(stanza).is_some())
+                    && !is_wanted_offline(stanza, options) =>
+            {
                 Self::Skip(None)
             }
             Some(HostKind::Rooms)

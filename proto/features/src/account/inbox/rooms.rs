@@ -90,6 +90,7 @@ fn candidates(cx: &Cx<'_, '_>, memberships: Vec<BareJid>) -> Vec<BareJid> {
         .map(Jid::to_bare);
     entered
         .chain(sleep::rooms(session).cloned())
+        .chain(session.subscribed_rooms().map(|(room, _)| room.clone()))
         .chain(cx.step.options.groups.rooms_of(&session.address))
         .chain(item_ids(session, ns::BOOKMARKS).filter_map(|id| id.parse().ok()))
         .chain(memberships)

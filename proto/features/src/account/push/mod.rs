@@ -29,11 +29,12 @@ use muster_proto::machine::SessionId;
 use muster_proto::session::strangers::Relation;
 use muster_proto::session::{Resource, Session, attention};
 use muster_proto::stanza::{Facts, IqType, Kind, MessageType, Stanza};
-use muster_proto::{author, ns};
+use muster_proto::{author, mucsub, ns};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
 use super::{blocking, client_state};
+use crate::room::mentions::is_silent_copy;
 use crate::room::retraction::retracted_id;
 use details::{Details, Original};
 use encrypted::Preview;
@@ -99,6 +100,8 @@ impl Alert {
     /// Describes a stanza for this account. `None`: the stanza needs no notification.
     pub fn of(stanza: &Stanza, cx: &Cx<'_, '_>) -> Option<Self> {
         let (session, env) = (&*cx.session, &cx.step.env);
+        let unwrapped = mucsub::unwrap(stanza).filter(|_| !is_silent_copy(stanza));
+        let stanza = unwrapped.as_ref().unwrap_or(stanza);
         let class = classify(stanza);
         let count = match attention::wake(class, session) {
             Wake::No => return None,
@@ -403,7 +406,7 @@ pub fn emit_push_needed(cx: &mut Cx<'_, '_>, client: Option<&str>, reason: Reaso
 }
 
 /// Handles a new stanza for the account. The last argument lists the clients that got the stanza.
-fn on_stanza(cx: &mut Cx<'_, '_>, stanza: &Stanza, recipients: &[SessionId]) {
+pub(super) fn on_stanza(cx: &mut Cx<'_, '_>, stanza: &Stanza, recipients: &[SessionId]) {
     let has_receivers = events::is_wanted(cx, EventKind::PushNeeded);
     if !has_receivers && !has_registrations(cx.session) {
         return;

@@ -2,6 +2,7 @@
 
 use jid::Jid;
 use muster_proto::hooks::Cx;
+use muster_proto::mucsub;
 use muster_proto::stanza::{Kind, MessageType, Stanza};
 
 use super::room_search::author;
@@ -37,7 +38,7 @@ pub(super) fn name(retraction: &Stanza, id: &str) -> String {
 
 /// Handles a retraction or a moderation that a room passes on. Without enough budget the client
 /// gets the message and then its retraction, as a connected client does.
-pub(super) fn on_incoming(cx: &mut Cx<'_, '_>, retraction: &Stanza) {
+pub(crate) fn on_incoming(cx: &mut Cx<'_, '_>, retraction: &Stanza) {
     let Some(id) = retracted_id(retraction) else {
         return;
     };
@@ -56,6 +57,8 @@ pub(super) fn on_incoming(cx: &mut Cx<'_, '_>, retraction: &Stanza) {
     cx.session.remove_queued(cx.step, |queue| {
         let mut collector = Collector::new([(name.clone(), 0)]);
         for (index, message) in queue.iter().rev() {
+            let unwrapped = mucsub::unwrap(message);
+            let message = unwrapped.as_ref().unwrap_or(message);
             if !collector.is_complete()
                 && is_from_room(message, from)
                 && retracted_id(message).is_none()

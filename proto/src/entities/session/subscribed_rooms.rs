@@ -1,0 +1,519 @@
+//! The rooms to which an account is subscribed ([MucSub](crate::mucsub)), and the delivery of their
+//! messages.
+//!
+//! A room stores each message once, and its subscribers' accounts store none. An account has a
+//! *position* for each room: the id of the last message that it has taken for its clients. The step
+//! that takes a message also moves the position, so a failover neither loses nor repeats one.
+//!
+//! The room's copy of a message names the id before it. If the position has reached that id, the
+//! clients get the message at once. Otherwise the account is *behind*, as it may be when its first
+//! client becomes available. It then reads the room's archive from its position, and passes each
+//! batch through the offline store, which paces the delivery.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
+
+use jid::{BareJid, Jid};
+use serde::{Deserialize, Serialize};
+
+use super::offline::delay;
+use super::{Change, Resource, Session};
+use crate::entities::hooks::state::by_address;
+use crate::entities::hooks::{FEATURES, FeatureChange, State};
+use crate::entities::machine::{ClusterTime, Machine, SessionId, Step};
+use crate::entities::sm_queue::UnackedStanza;
+use crate::model::archive;
+use crate::model::mucsub::{self, Batch, Link, Read, Status, SubscriberCopy, Subscription};
+use crate::ns;
+use crate::stanza::{Facts, IqType, Kind, MessageType, Stanza};
+use crate::store::Write;
+use crate::store::catalogue::Damaged;
+use crate::xml::el;
+
+// queue: Subscribed rooms whose messages an account has missed | {ROOMS_MAX} for each account | FIFO | {READ_TIMEOUT} | A further subscription is refused.
+
+/// The number of subscriptions of an account. Other users can fill half of it.
+const ROOMS_MAX: usize = 10_000;
+/// The number of rooms that an account reads at a time.
+const READS_MAX: usize = 16;
+/// The number of messages that an account asks for at a time.
+const READ_MESSAGES: usize = 100;
+/// A read without an answer is repeated after this time. A second answer has no effect.
+const READ_TIMEOUT: Duration = Duration::from_secs(10);
+/// The id of those requests.
+const READ_ID: &str = "missed-messages";
+
+/// One room of an account.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct SubscribedRoom {
+    pub(crate) position: u64,
+    /// `None`: the subscription has ended, or the room has yet to name it.
+    pub(crate) subscription: Option<Subscription>,
+    /// See [`Status::Active`].
+    pub(crate) is_chosen: bool,
+    /// The last id of a subscription that has ended.
+    pub(crate) end: Option<u64>,
+}
+
+impl SubscribedRoom {
+    /// Whether the subscription has no messages after this id.
+    pub(super) fn ends_by(&self, id: u64) -> bool {
+        self.end.is_some_and(|end| end <= id)
+    }
+
+    /// The write that stores or removes the record of a room.
+    pub(crate) fn write(record: Option<&Self>, account: &BareJid, room: &BareJid) -> Write {
+        let json = record.map(|it| serde_json::json!(it).to_string());
+        let field = format!("{}\n{room}", SubscribedRooms::NAME);
+        FEATURES.set_or_remove(account, &field, json.as_ref())
+    }
+}
+
+/// All rooms of an account. The store has one field for each.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct SubscribedRooms(BTreeMap<BareJid, SubscribedRoom>);
+
+impl State for SubscribedRooms {
+    type Change = (BareJid, Option<SubscribedRoom>);
+    const NAME: &'static str = "subscribed-rooms";
+    const DAMAGED: Damaged = Damaged::Skip;
+    const IS_RESTORED: bool = true;
+
+    fn apply(&mut self, (room, record): Self::Change) {
+        match record {
+            Some(record) => self.0.insert(room, record),
+            None => self.0.remove(&room),
+        };
+    }
+
+    fn from_fields(fields: &[(&str, &str)]) -> Option<Self> {
+        by_address(fields).map(Self)
+    }
+}
+
+/// The rooms in which the account is behind. It is replicated, and exists only while a client takes
+/// messages.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Behind {
+    waiting: VecDeque<BareJid>,
+    /// The rooms that were asked. Each has the newest id of the copies that have arrived since,
+    /// because the answer can be older than they are.
+    asked: BTreeMap<BareJid, u64>,
+    timeout: Option<ClusterTime>,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) enum Progress {
+    /// These rooms replace all others.
+    Begun(Vec<BareJid>),
+    /// The account has not taken the copy with this id.
+    Missed(BareJid, u64),
+    /// This number of waiting rooms was asked.
+    Asked(usize, ClusterTime),
+    /// A room has answered; `true`: it has more messages.
+    Answered(BareJid, bool),
+    TimedOut,
+}
+
+impl State for Behind {
+    type Change = Progress;
+    const NAME: &'static str = "rooms-behind";
+    const IS_TRANSIENT: bool = true;
+
+    fn apply(&mut self, progress: Progress) {
+        match progress {
+            Progress::Begun(rooms) => {
+                self.waiting = rooms.into();
+                self.asked.clear();
+            }
+            Progress::Missed(room, id) => match self.asked.get_mut(&room) {
+                Some(newest) => *newest = id.max(*newest),
+                None if self.waiting.contains(&room) => {}
+                None => self.waiting.push_back(room),
+            },
+            Progress::Asked(count, timeout) => {
+                let rooms = self.waiting.drain(..count.min(self.waiting.len()));
+                self.asked.extend(rooms.map(|room| (room, 0)));
+                self.timeout = Some(timeout);
+            }
+            Progress::Answered(room, has_more) => {
+                self.asked.remove(&room);
+                self.waiting.extend(has_more.then_some(room));
+            }
+            Progress::TimedOut => {
+                let rooms = std::mem::take(&mut self.asked).into_keys();
+                self.waiting.extend(rooms);
+            }
+        }
+        self.timeout.take_if(|_| self.asked.is_empty());
+    }
+
+    fn next_timer(&self) -> Option<ClusterTime> {
+        self.timeout
+    }
+}
+
+impl Session {
+    /// The rooms of present and former subscriptions.
+    pub(super) fn room_records(&self) -> impl Iterator<Item = (&BareJid, &SubscribedRoom)> {
+        let all = self.features.get::<SubscribedRooms>();
+        all.into_iter().flat_map(|it| &it.0)
+    }
+
+    fn room_record(&self, room: &BareJid) -> Option<&SubscribedRoom> {
+        self.features.get::<SubscribedRooms>()?.0.get(room)
+    }
+
+    /// The rooms of this server to which the user is subscribed.
+    pub fn subscribed_rooms(&self) -> impl Iterator<Item = (&BareJid, &Subscription)> {
+        self.room_records()
+            .filter_map(|(room, it)| Some((room, it.subscription.as_ref()?)))
+    }
+
+    /// Whether the address belongs to a room to which the user or the operator has subscribed.
+    pub(super) fn has_chosen_room(&self, address: &Jid) -> bool {
+        let all = self.features.get::<SubscribedRooms>();
+        all.and_then(|it| it.0.get(&address.to_bare()))
+            .is_some_and(|it| it.is_chosen)
+    }
+
+    /// Whether the account can keep a subscription to this room. A guest has no stored data.
+    pub fn may_subscribe(&self, room: &BareJid, is_chosen: bool) -> bool {
+        let places = if is_chosen { ROOMS_MAX } else { ROOMS_MAX / 2 };
+        let is_known = self.room_record(room).is_some_and(|it| it.end.is_none());
+        let open = self.room_records().filter(|(_, it)| it.end.is_none());
+        self.exists && !self.anonymous && (is_known || open.count() < places)
+    }
+
+    /// Whether a client gets the messages to the account.
+    pub(super) fn takes_messages(&self) -> bool {
+        self.resources.iter().any(Resource::wants_messages)
+    }
+
+    fn set_room(&mut self, room: &BareJid, new: Option<SubscribedRoom>, step: &mut Step<'_, Self>) {
+        if self.room_record(room) != new.as_ref() {
+            step.persist(vec![SubscribedRoom::write(
+                new.as_ref(),
+                &self.address,
+                room,
+            )]);
+            let change = FeatureChange::new::<SubscribedRooms>(&(room.clone(), new));
+            self.commit(Change::Feature(change), step);
+        }
+    }
+
+    fn set_position(&mut self, room: &BareJid, position: u64, step: &mut Step<'_, Self>) {
+        if let Some(old) = self.room_record(room).cloned() {
+            self.set_room(room, Some(SubscribedRoom { position, ..old }), step);
+        }
+    }
+
+    fn note_progress(&mut self, progress: &Progress, step: &mut Step<'_, Self>) {
+        let change = FeatureChange::new::<Behind>(progress);
+        self.commit(Change::Feature(change), step);
+    }
+
+    /// Notes that the clients lack a message. Without a client, the next one reads it anyway.
+    fn note_missed(&mut self, room: &BareJid, id: u64, step: &mut Step<'_, Self>) {
+        if self.takes_messages() {
+            self.note_progress(&Progress::Missed(room.clone(), id), step);
+        }
+    }
+
+    /// Handles the notices of rooms, which no filter may stop. Returns `false` for other messages.
+    pub(super) fn handle_room_notice(
+        &mut self,
+        message: &Stanza,
+        step: &mut Step<'_, Self>,
+    ) -> bool {
+        let link = Link::of_passed(message);
+        let status = Status::of_notice(message);
+        if link.is_none() && status.is_none() {
+            return false;
+        }
+        let Some(room) = mucsub::sending_room(message, step.options) else {
+            return true;
+        };
+
+        if let Some(status) = status {
+            self.follow_status(&room, status, step);
+        }
+        if let Some(link) = link {
+            // The room can have an occupant whose session has ended.
+            let has_client = self.resources.sid_of(message.to.as_ref()).is_some();
+            self.advance(&room, link, has_client, step);
+        }
+        true
+    }
+
+    /// Records what a room has about the user. Ends a subscription that the account cannot keep.
+    fn follow_status(&mut self, room: &BareJid, status: Status, step: &mut Step<'_, Self>) {
+        let old = self.room_record(room).cloned();
+        let new = match status {
+            Status::Active { is_chosen, .. } if !self.may_subscribe(room, is_chosen) => {
+                let request = el("unsubscribe", ns::MUCSUB);
+                let request = Stanza::iq(IqType::Set, "unsubscribe", Some(&request));
+                return step.route(
+                    request
+                        .with_from(self.address.clone())
+                        .with_to(room.clone()),
+                );
+            }
+            Status::Active {
+                subscription,
+                is_chosen,
+                newest,
+            } => {
+                let unfinished = old.as_ref().filter(|it| !it.ends_by(it.position));
+                Some(SubscribedRoom {
+                    position: unfinished.map_or(newest, |it| it.position),
+                    subscription: Some(subscription),
+                    is_chosen,
+                    end: None,
+                })
+            }
+            Status::Ended { newest } => old.clone().map(|old| SubscribedRoom {
+                subscription: None,
+                end: Some(newest),
+                ..old
+            }),
+            Status::Gone => None,
+        };
+
+        if old.is_none() && new.is_some() && self.room_records().count() >= ROOMS_MAX {
+            let former = self.room_records().filter(|(_, it)| it.end.is_some());
+            if let Some(oldest) = former.min_by_key(|it| it.1.end).map(|it| it.0.clone()) {
+                self.set_room(&oldest, None, step);
+            }
+        }
+        self.set_room(room, new, step);
+    }
+
+    /// Moves the position to the next message, if a client can have it. Returns whether it has
+    /// moved.
+    fn advance(
+        &mut self,
+        room: &BareJid,
+        link: Link,
+        has_client: bool,
+        step: &mut Step<'_, Self>,
+    ) -> bool {
+        // A crash can have lost the room's notice. The answer to a read repeats it.
+        if self.room_record(room).is_none() && self.may_subscribe(room, false) {
+            self.set_room(room, Some(SubscribedRoom::default()), step);
+        }
+        let position = self.room_record(room).map(|it| it.position);
+        let Some(position) = position.filter(|it| *it < link.id) else {
+            return false;
+        };
+
+        let is_next = has_client && link.previous <= position;
+        if is_next {
+            self.set_position(room, link.id, step);
+        } else {
+            self.note_missed(room, link.id, step);
+        }
+        is_next
+    }
+
+    /// Takes the copy of a room's message. Returns the clients that get the message, now or after
+    /// the earlier ones.
+    pub fn take_room_copy(
+        &mut self,
+        copy: &SubscriberCopy<'_>,
+        step: &mut Step<'_, Self>,
+    ) -> Vec<SessionId> {
+        let readers = self.resources.message_receivers();
+        if self.advance(&copy.room, copy.link, !readers.is_empty(), step) {
+            let id = copy.link.id;
+            let mut wrapper = copy.wrapper();
+            archive::stamp(&mut wrapper, &self.address, Some(id));
+            // An answer of the user must follow the message in the user's archive.
+            if id > self.last_archive_id && !archive::is_ahead(id, step.date) {
+                self.commit(Change::Archived(id), step);
+            }
+            self.deliver_to_sessions(readers.clone(), &wrapper, step);
+        }
+        readers
+    }
+
+    /// A limit has refused this message. Returns `true` if it is a copy, whose message the account
+    /// reads later.
+    pub(super) fn defer_room_copy(&mut self, message: &Stanza, step: &mut Step<'_, Self>) -> bool {
+        SubscriberCopy::of(message, step.options)
+            .map(|copy| self.note_missed(&copy.room, copy.link.id, step))
+            .is_some()
+    }
+
+    /// Delivers an event for [present clients](mucsub::is_live_event).
+    pub fn deliver_room_event(&mut self, headline: &Stanza, step: &mut Step<'_, Self>) {
+        let mut wrapper = mucsub::addressed(headline, &self.address);
+        wrapper.kind = Kind::Message(MessageType::Normal);
+        // The fact keeps an unacknowledged event out of the offline store.
+        wrapper.facts |= Facts::NO_STORE;
+        for sid in self.resources.message_receivers() {
+            self.deliver(sid, wrapper.clone(), step);
+        }
+    }
+
+    /// The first client takes messages, so each room can have some that the account has skipped.
+    pub(super) fn begin_catching_up(&mut self, step: &mut Step<'_, Self>) {
+        let rooms = self.room_records().filter(|(room, it)| {
+            !it.ends_by(it.position) && !step.features.hides_presence(self, room)
+        });
+        let rooms: Vec<_> = rooms.map(|(room, _)| room.clone()).collect();
+        if !rooms.is_empty() {
+            self.note_progress(&Progress::Begun(rooms), step);
+        }
+    }
+
+    /// Asks the next rooms for missed messages, once the clients have got the stored ones. Each
+    /// step ends with this call.
+    pub(super) fn catch_up(&mut self, step: &mut Step<'_, Self>) {
+        let Some(behind) = self.features.get::<Behind>() else {
+            return;
+        };
+        if !self.takes_messages() {
+            return self.note_progress(&Progress::Begun(vec![]), step);
+        }
+        if behind.timeout.is_some_and(|at| at <= step.now) {
+            self.note_progress(&Progress::TimedOut, step);
+            return self.catch_up(step);
+        }
+
+        let free = READS_MAX.saturating_sub(behind.asked.len());
+        let count = free.min(behind.waiting.len());
+        if count == 0 || self.offline.count() > 0 {
+            return;
+        }
+
+        for room in behind.waiting.iter().take(count) {
+            let read = Read {
+                after: self.room_record(room).map(|it| it.position),
+                before: None,
+                limit: READ_MESSAGES,
+                newest: false,
+                is_delivery: true,
+            };
+            let request = Stanza::iq(IqType::Get, READ_ID, Some(&mucsub::pack("read", &read)));
+            step.route(
+                request
+                    .with_from(self.address.clone())
+                    .with_to(room.clone()),
+            );
+        }
+        self.note_progress(&Progress::Asked(count, step.now.after(READ_TIMEOUT)), step);
+    }
+
+    /// Handles a room's answer to `catch_up`. Returns `false` for other stanzas.
+    pub fn take_missed_messages(&mut self, answer: &Stanza, step: &mut Step<'_, Self>) -> bool {
+        let is_answer = matches!(answer.kind, Kind::Iq(IqType::Result | IqType::Error))
+            && answer.id.as_deref() == Some(READ_ID)
+            && answer.to.as_ref().is_some_and(Jid::is_bare);
+        let from = answer.from.as_ref().filter(|it| is_answer && it.is_bare());
+        let Some(room) = from.map(Jid::to_bare) else {
+            return false;
+        };
+        let behind = self.features.get::<Behind>();
+        let Some(&missed) = behind.and_then(|it| it.asked.get(&room)) else {
+            return true;
+        };
+
+        let error = answer.child("error", ns::CLIENT);
+        let has_more = match (mucsub::unpack::<Batch>(answer, "batch"), error) {
+            (Some(batch), _) => self.take_batch(&room, batch, missed, step),
+            (None, Some(error)) if error.attr("type") == Some("wait") => return true,
+            (None, Some(error)) if error.has_child("item-not-found", ns::STANZAS) => {
+                self.set_room(&room, None, step);
+                false
+            }
+            // A rule or a block stops the room. The position stays.
+            (None, _) => false,
+        };
+        self.note_progress(&Progress::Answered(room, has_more), step);
+        true
+    }
+
+    /// Stores the messages of a batch for the clients. Returns whether the room has more.
+    fn take_batch(
+        &mut self,
+        room: &BareJid,
+        batch: Batch,
+        missed: u64,
+        step: &mut Step<'_, Self>,
+    ) -> bool {
+        let Some(old) = self.room_record(room) else {
+            return false;
+        };
+        let position = old.position;
+        // The position has returned since the request: see `return_to_rooms`.
+        if batch.after > position {
+            return true;
+        }
+        if old.subscription.is_none() && old.end.is_none() {
+            self.follow_status(room, batch.status, step);
+        }
+
+        for message in batch.messages.iter().filter(|it| it.id > position) {
+            if let Ok(mut wrapper) = Stanza::parse(message.xml.as_bytes()) {
+                archive::stamp(&mut wrapper, &self.address, Some(message.id));
+                let domain = self.address.domain().as_str();
+                wrapper.push(&delay(domain, message.at, Some("Offline Storage")));
+                self.append_offline(wrapper, None, step);
+            }
+        }
+
+        let position = position.max(batch.next.unwrap_or(batch.end));
+        self.set_position(room, position, step);
+        self.deliver_offline(step);
+        batch.next.is_some() || missed > position
+    }
+
+    /// Takes the newest messages of each room out of the queue of an ended session, and moves the
+    /// positions back. So the account keeps no text that the room could remove meanwhile.
+    pub(super) fn return_to_rooms(
+        &mut self,
+        queue: &mut Vec<UnackedStanza>,
+        step: &mut Step<'_, Self>,
+    ) {
+        if self.room_records().next().is_none() {
+            return;
+        }
+
+        let mut first_ids = BTreeMap::new();
+        let mut complete = BTreeSet::new();
+        let returns = |queued: &mut UnackedStanza| {
+            let Some((room, id)) = self.room_entry(&queued.stanza) else {
+                return false;
+            };
+            let is_last = first_ids.contains_key(&room)
+                || self.room_record(&room).is_some_and(|it| it.position == id);
+            if complete.contains(&room) || !is_last || !self.needs_redelivery(queued) {
+                complete.insert(room);
+                return false;
+            }
+            first_ids.insert(room, id);
+            true
+        };
+        queue.reverse();
+        queue.extract_if(.., returns).for_each(drop);
+        queue.reverse();
+
+        for (room, id) in first_ids {
+            self.set_position(&room, id - 1, step);
+            self.note_missed(&room, id, step);
+        }
+    }
+
+    /// The room and the id of a wrapper whose message is in that room's archive.
+    fn room_entry(&self, wrapper: &Stanza) -> Option<(BareJid, u64)> {
+        let facts = Facts::PUBSUB_EVENT | Facts::STANZA_ID;
+        let from = wrapper
+            .from
+            .as_ref()
+            .filter(|_| wrapper.facts.contains(facts));
+        let id = wrapper.id.as_deref()?.parse().ok()?;
+        let room = from?.to_bare();
+        (archive::id_in(wrapper, &self.address) == Some(id)).then_some((room, id))
+    }
+}
