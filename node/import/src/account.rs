@@ -9,9 +9,10 @@ use serde::{Deserialize, Serialize};
 use crate::collector::skipped;
 use crate::input::Parsed;
 use crate::model::{
-    Account, Address, ArchivePreferences, Contact, Credentials, Damage, Record, Request, ScramHash,
-    ScramKeys,
+    Account, Address, ArchivePreferences, Contact, Credentials, Damage, PushRegistration, Record,
+    Request, ScramHash, ScramKeys,
 };
+use crate::xml;
 
 /// One fact about an account.
 #[derive(Serialize, Deserialize)]
@@ -39,6 +40,7 @@ pub enum Part {
     Preferences(ArchivePreferences),
     Vcard(String),
     Private(String),
+    Push(PushRegistration),
 }
 
 /// An item of a privacy list (XEP-0016 §2.1).
@@ -125,6 +127,21 @@ impl Part {
             Self::Private(xml)
         }
     }
+
+    /// A push registration. `children` are those of its `<enable/>`, as XML.
+    pub fn push(service: &str, node: &str, time: Option<i64>, children: &str) -> Parsed<Self> {
+        if service.is_empty() {
+            return Err("It names no app server.");
+        }
+
+        let mut xml = "<enable xmlns='urn:xmpp:push:0'".to_owned();
+        xml::write_attribute("jid", service, &mut xml);
+        if !node.is_empty() {
+            xml::write_attribute("node", node, &mut xml);
+        }
+        xml.extend([">", children, "</enable>"]);
+        Ok(Self::Push(PushRegistration { time, xml }))
+    }
 }
 
 /// The reason for an entry of a list that lacks its address.
@@ -208,6 +225,7 @@ impl Builder {
             Part::Preferences(preferences) => account.archive_preferences = Some(preferences),
             Part::Vcard(xml) => account.vcard = Some(xml),
             Part::Private(xml) => account.private.push(xml),
+            Part::Push(registration) => account.push.push(registration),
         }
     }
 
@@ -233,6 +251,7 @@ impl Builder {
         account.roster = self.contacts.into_values().collect();
         account.requests.sort_by(|a, b| a.from.cmp(&b.from));
         account.requests.dedup_by(|a, b| a.from == b.from);
+        account.push.sort_by(|a, b| b.cmp(a));
         let lists = account.roster.iter_mut().map(|contact| &mut contact.groups);
         let preferences = account
             .archive_preferences

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::account::Part;
 use crate::input::Parsed;
-use crate::model::{Address, Damage, Item, Record, Skipped};
+use crate::model::{Address, Damage, Item, Record, Skipped, Subscriber};
 use crate::sorter::{self, Sorter};
 use crate::{Error, Progress, Records};
 
@@ -31,6 +31,8 @@ pub enum Fact {
     RoomVcard(Address, String),
     /// A room or a whole service, a user, and the nickname of that user.
     Nickname(Address, String, String),
+    /// A room and one of its subscribers.
+    Subscriber(Address, Subscriber),
     /// The owner of a node, its name, and an item.
     Item(Address, String, Item),
 }
@@ -54,7 +56,9 @@ impl Fact {
             }
             Self::Member(group, _) => of(2, group, 1),
             Self::Record(Record::Room(room)) => of(3, &room.address, 0),
-            Self::RoomVcard(room, _) | Self::Nickname(room, ..) => of(3, room, 1),
+            Self::RoomVcard(room, _) | Self::Nickname(room, ..) | Self::Subscriber(room, _) => {
+                of(3, room, 1)
+            }
             Self::Record(Record::Node(it)) => node(&it.owner, &it.name, 0),
             Self::Item(owner, name, _) => node(owner, name, 1),
             Self::Record(Record::Archived(message)) => {

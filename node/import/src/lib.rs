@@ -13,6 +13,7 @@ mod account;
 mod collector;
 mod detect;
 mod ejabberd;
+mod hats;
 mod input;
 pub mod model;
 mod prosody;

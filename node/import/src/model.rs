@@ -182,6 +182,23 @@ pub struct Account {
     pub vcard: Option<String>,
     /// Elements in private XML storage (XEP-0049). Bookmarks can be here, in PEP or in both.
     pub private: Vec<String>,
+    /// The registrations for push notifications, newest first.
+    pub push: Vec<PushRegistration>,
+}
+
+/// The registration of a device at an app server (XEP-0357).
+#[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct PushRegistration {
+    /// The time at which the app last registered.
+    pub time: Option<i64>,
+    /// The `<enable/>` with which the app would register again. It can have secrets.
+    pub xml: String,
+}
+
+impl fmt::Debug for PushRegistration {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "PushRegistration {{ time: {:?} }}", self.time)
+    }
 }
 
 /// The password or the keys of an account. Both are absent if the account exists, and the source
@@ -321,6 +338,34 @@ pub struct Room {
     pub vcard: Option<String>,
     /// The secret from which the old server derives occupant ids (XEP-0421).
     pub occupant_id_salt: Option<String>,
+    /// The subscribers (MucSub), sorted. Each address occurs once.
+    pub subscribers: Vec<Subscriber>,
+    /// The hats, sorted. Each URI occurs once.
+    pub hats: Vec<Hat>,
+}
+
+/// A user who gets the events of a room without being in it (MucSub).
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Subscriber {
+    /// The bare address.
+    pub jid: String,
+    /// The nickname under which the user writes.
+    pub nick: String,
+    /// The nodes of the wanted events, such as `urn:xmpp:mucsub:nodes:messages`.
+    pub nodes: Vec<String>,
+}
+
+/// A title that a room shows in the presence of some users (XEP-0317).
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Hat {
+    /// The URI that names the hat.
+    pub uri: String,
+    /// The title.
+    pub title: String,
+    /// The colour, as an angle.
+    pub hue: Option<String>,
+    /// The addresses of the users who have the hat, sorted.
+    pub users: Vec<String>,
 }
 
 /// The subject of a room.

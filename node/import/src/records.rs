@@ -6,7 +6,7 @@ use std::{fmt, io};
 
 use crate::account::Builder;
 use crate::collector::{Fact, skipped};
-use crate::model::{Address, Damage, Group, Node, Record, Room};
+use crate::model::{Address, Damage, Group, Node, Record, Room, Subscriber};
 use crate::sorter::{self, Sorted};
 use crate::{Error, Progress};
 
@@ -122,6 +122,14 @@ impl Records {
                     "The group does not exist.",
                 ));
             }
+            Fact::Subscriber(room, subscriber) => {
+                self.ready.push_back(skipped(
+                    Damage::None,
+                    format_args!("subscription of {}", subscriber.jid),
+                    room,
+                    "The room does not exist.",
+                ));
+            }
             Fact::RoomVcard(room, _) | Fact::Nickname(room, ..) => {
                 self.ready.push_back(skipped(
                     Damage::None,
@@ -194,8 +202,10 @@ impl Records {
     }
 
     fn room(&mut self, prefix: &[u8], mut room: Box<Room>) -> io::Result<()> {
+        let mut subscribers = Vec::new();
         for fact in self.parts(prefix, &room.address)? {
             match fact {
+                Fact::Subscriber(_, subscriber) => subscribers.push(subscriber),
                 Fact::RoomVcard(_, xml) => room.vcard = Some(xml),
                 Fact::Nickname(_, jid, nick) => room.nicknames.push((jid, nick)),
                 _ => self.ready.push_back(skipped(
@@ -206,6 +216,7 @@ impl Records {
                 )),
             }
         }
+        self.add_subscribers(&mut room, subscribers);
         if self.nicknames.0 == room.address.domain {
             let users = room
                 .affiliations
@@ -220,6 +231,29 @@ impl Records {
         room.affiliations.sort_by(|a, b| a.jid.cmp(&b.jid));
         self.ready.push_back(Record::Room(room));
         Ok(())
+    }
+
+    /// As in ejabberd, the rows of subscribers replace an older list among the room's options.
+    fn add_subscribers(&mut self, room: &mut Room, rows: Vec<Subscriber>) {
+        if !rows.is_empty() {
+            room.subscribers = rows;
+        }
+        room.subscribers.sort();
+        room.subscribers.dedup_by(|a, b| a.jid == b.jid);
+
+        // A temporary room of ejabberd lasts while it has a subscriber.
+        if !room.subscribers.is_empty()
+            && let Some(is_persistent) = room.config.get_mut("muc#roomconfig_persistentroom")
+            && *is_persistent == ["0"]
+        {
+            *is_persistent = vec!["1".to_owned()];
+            self.ready.push_back(skipped(
+                Damage::None,
+                "setting muc#roomconfig_persistentroom",
+                &room.address,
+                "The temporary room has subscribers, so it becomes persistent.",
+            ));
+        }
     }
 
     fn node(&mut self, prefix: &[u8], mut node: Box<Node>) -> io::Result<()> {

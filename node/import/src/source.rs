@@ -167,7 +167,7 @@ impl Source {
                               Openfire's export does not show who is locked out, so disable those accounts yourself.";
                 out.skip(
                     Damage::None,
-                    "any rooms, pubsub services, shared groups and last-seen times",
+                    "any rooms, pubsub services, shared groups, push registrations and last-seen times",
                     &location,
                     reason,
                 );

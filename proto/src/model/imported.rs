@@ -18,9 +18,10 @@ table! {
     owner: Address, removal: Erase, moved: Yes, readers: None, damaged: Skip;
 }
 
-/// The field of [`IMPORTED`] that names contacts or members. A destroyed room keeps
-/// only its other fields.
+/// The field of [`IMPORTED`] that names contacts or members. A destroyed room does not keep it.
 pub const DATA_SECTION: &str = "data";
+/// The same for the entries of a state, such as the users of hats.
+pub const ENTRIES_SECTION: &str = "entries";
 
 /// The rules for logins and addresses after an import. The default changes nothing.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

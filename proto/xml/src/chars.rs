@@ -73,7 +73,7 @@ pub(super) fn is_space(byte: u8) -> bool {
 }
 
 /// `Char` of XML 1.0 §2.2.
-pub(super) fn is_char(c: char) -> bool {
+pub fn is_char(c: char) -> bool {
     matches!(c, '\t' | '\n' | '\r' | ' '..='\u{d7ff}' | '\u{e000}'..='\u{fffd}' | '\u{10000}'..)
 }
 

@@ -27,6 +27,7 @@ pub mod writer;
 
 use minidom::rxml::{Namespace, NcName};
 
+pub use chars::is_char;
 pub use minidom::Element;
 pub use rewrite::rewrite;
 pub use serialized::Serialized;

@@ -18,7 +18,7 @@ use crate::{Error, stanzas};
 const FIELDS_MAX: usize = 64;
 
 /// The fields of each record in ejabberd 23.01. A dump names its own, which take precedence.
-const FIELDS: [(&str, &str); 16] = [
+const FIELDS: [(&str, &str); 17] = [
     ("passwd", "us password"),
     ("last_activity", "us timestamp status"),
     (
@@ -34,6 +34,7 @@ const FIELDS: [(&str, &str); 16] = [
         "us id timestamp peer bare_peer packet nick type",
     ),
     ("offline_msg", "us timestamp expire from to packet"),
+    ("push_session", "us timestamp service node xml"),
     ("sr_group", "group_host opts"),
     ("sr_user", "us group_host"),
     ("muc_room", "name_host opts"),
@@ -208,6 +209,15 @@ fn of_user(table: &str, fields: &Fields<'_>, out: &mut Collector<'_>) -> Parsed<
             fields.get("always"),
             fields.get("never"),
         )?,
+        "push_session" => {
+            let options = match fields.get("xml") {
+                none if none.is("undefined") => String::new(),
+                form => form.to_xml()?,
+            };
+            let time = fields.get("timestamp").time().ok();
+            let service = fields.get("service").jid()?;
+            Part::push(&service, fields.get("node").text()?, time, &options)?
+        }
         "privacy" => {
             for list in fields.get("lists").items() {
                 let rules = list.at(1).items().iter().map(rule).collect::<Parsed<_>>()?;

@@ -36,10 +36,9 @@ pub const TRANSIENT: [&str; 16] = [
     "vcard_search",
 ];
 
-/// Whether users miss a table that has no reader. They miss their subscriptions to rooms, their
-/// channels and their push registrations.
+/// Whether users miss a table that has no reader. They miss their channels.
 pub fn is_missed(table: &str) -> bool {
-    matches!(table, "muc_room_subscribers" | "push_session") || table.starts_with("mix_")
+    table.starts_with("mix_")
 }
 
 /// Reports rows of a table that has no reader. `host` is that of their owner, or empty.

@@ -4,24 +4,21 @@ use std::collections::HashMap;
 
 use super::term::Term;
 use super::values;
+use crate::account::NO_ADDRESS;
 use crate::collector::Collector;
+use crate::hats::{self, Wearer};
 use crate::input::Parsed;
-use crate::model::{Address, Affiliation, Damage, Form, Record, Room, Subject};
+use crate::model::{Address, Affiliation, Damage, Form, Hat, Record, Room, Subject, Subscriber};
 use crate::stanzas::set;
 
 const ROOM: &str = "muc#roomconfig_";
 
 /// The switches that Muster lacks. Each has the value that differs from Muster, and the effect.
-const MISSING_SWITCHES: [(&str, &str, &str); 7] = [
+const MISSING_SWITCHES: [(&str, &str, &str); 6] = [
     (
         "allow_query_users",
         "false",
         "Occupants can send requests to each other.",
-    ),
-    (
-        "allow_subscription",
-        "true",
-        "Users cannot subscribe to the room with MUC/Sub.",
     ),
     (
         "allow_visitor_nickchange",
@@ -52,10 +49,10 @@ const MISSING_SWITCHES: [(&str, &str, &str); 7] = [
 
 /// The other options that this module reads, and those that have no effect of their own.
 const KNOWN: &str = "affiliations allow_change_subj allow_private_messages allow_private_messages_from_visitors \
-    allow_user_invites allowpm anonymous captcha_whitelist description enable_hats hats_users hibernation_time lang \
-    logging mam max_users members_by_default members_only moderated password password_protected persistent \
-    presence_broadcast public roles salt subject subject_author subscribers title vcard vcard_xupdate \
-    voice_request_min_interval";
+    allow_subscription allow_user_invites allowpm anonymous captcha_whitelist description enable_hats hats_defs \
+    hats_users hibernation_time lang logging mam max_users members_by_default members_only moderated password \
+    password_protected persistent presence_broadcast public roles salt subject subject_author subscribers title vcard \
+    vcard_xupdate voice_request_min_interval";
 
 pub(super) fn read(address: Address, options: &Term<'_>, out: &mut Collector<'_>) -> Parsed<()> {
     if !matches!(options, Term::List(_)) {
@@ -103,6 +100,8 @@ pub(super) fn read(address: Address, options: &Term<'_>, out: &mut Collector<'_>
         });
     room.vcard = options.get("vcard").filled();
     room.occupant_id_salt = options.get("salt").filled();
+    room.subscribers = subscribers(&room.address, options, out);
+    room.hats = hats(&room.address, options, out);
     restrict_former_visitors(&mut room, options, out);
     report_options(&room.address, options, out);
     if is_moderated(options) {
@@ -110,6 +109,82 @@ pub(super) fn read(address: Address, options: &Term<'_>, out: &mut Collector<'_>
     }
     out.record(Record::Room(Box::new(room)), 0);
     Ok(())
+}
+
+/// A subscriber. Older versions have stored the full address.
+pub(super) fn subscriber(jid: &str, nick: &str, nodes: &Term<'_>) -> Parsed<Subscriber> {
+    if jid.is_empty() {
+        return Err(NO_ADDRESS);
+    }
+
+    let node = |node: &Term<'_>| node.text().map(str::to_owned);
+    Ok(Subscriber {
+        jid: Address::of(jid).to_string(),
+        nick: nick.to_owned(),
+        nodes: nodes.items().iter().map(node).collect::<Parsed<_>>()?,
+    })
+}
+
+/// Reads the list of `{Jid, Nick, Nodes}`. SQL has a table instead, except in very old rooms.
+fn subscribers(room: &Address, options: &Term<'_>, out: &mut Collector<'_>) -> Vec<Subscriber> {
+    let read = |it: &Term<'_>| subscriber(&it.at(0).jid()?, it.at(1).text()?, it.at(2));
+    readable(options.get("subscribers"), read, "subscription", room, out)
+}
+
+/// Since 25.10, `hats_defs` has `{Uri, {Title, Hue}}`, and `hats_users` has `{Jid, [Uri]}`.
+/// Before, `hats_users` had `{Jid, [{Uri, Title}]}`.
+fn hats(room: &Address, options: &Term<'_>, out: &mut Collector<'_>) -> Vec<Hat> {
+    let hat = |entry: &Term<'_>| {
+        Ok(Hat {
+            uri: entry.at(0).text()?.to_owned(),
+            title: entry.at(1).at(0).text()?.to_owned(),
+            hue: entry.at(1).at(1).filled(),
+            users: Vec::new(),
+        })
+    };
+    let worn = |hat: &Term<'_>| {
+        Ok(match hat.items() {
+            [uri, title] => (uri.text()?.to_owned(), Some(title.text()?.to_owned())),
+            _ => (hat.text()?.to_owned(), None),
+        })
+    };
+    let wearer = |entry: &Term<'_>| {
+        Ok(Wearer {
+            user: Address::of(&entry.at(0).jid()?),
+            hats: entry
+                .at(1)
+                .items()
+                .iter()
+                .map(worn)
+                .collect::<Parsed<_>>()?,
+        })
+    };
+
+    let defined = readable(options.get("hats_defs"), hat, "hat", room, out);
+    let wearers = readable(options.get("hats_users"), wearer, "hat", room, out);
+    let hats = hats::combine(room, defined, wearers, out);
+
+    if options.get("enable_hats").is("false") && !hats.is_empty() {
+        let reason = "The room has turned hats off, and Muster would show them.";
+        out.skip(Damage::None, "hats", room, reason);
+        return Vec::new();
+    }
+    hats
+}
+
+/// The entries of a list that can be read. The others are reported.
+fn readable<T>(
+    list: &Term<'_>,
+    read: impl Fn(&Term<'_>) -> Parsed<T>,
+    what: &str,
+    room: &Address,
+    out: &mut Collector<'_>,
+) -> Vec<T> {
+    let mut report = |reason| out.skip(Damage::of(room), what, room, reason);
+    let entries = list.items().iter().map(read);
+    entries
+        .filter_map(|it| it.map_err(&mut report).ok())
+        .collect()
 }
 
 fn room_config(options: &Term<'_>) -> Form {
@@ -138,6 +213,13 @@ fn room_config(options: &Term<'_>) -> Form {
         u8::from(silences_strangers(options)),
     );
     set(&mut form, ROOM, "maxusers", 200);
+    let allows_subscription = options.get("allow_subscription").is("true");
+    set(
+        &mut form,
+        "",
+        "allow_subscription",
+        u8::from(allows_subscription),
+    );
     set(
         &mut form,
         ROOM,
@@ -228,16 +310,6 @@ fn silences_strangers(options: &Term<'_>) -> bool {
 
 /// Reports the options whose effect ends with the import.
 fn report_options(address: &Address, options: &Term<'_>, out: &mut Collector<'_>) {
-    for (option, what) in [
-        ("subscribers", "MUC/Sub subscriptions"),
-        ("hats_users", "hats"),
-    ] {
-        let entries = options.get(option).items().len();
-        if entries > 0 {
-            out.unsupported(Damage::lost(address), what, address, entries as u64);
-        }
-    }
-
     for (option, value, effect) in MISSING_SWITCHES {
         if options.get(option).is(value) {
             let reason = format_args!("Muster has no such setting. {effect}");

@@ -16,12 +16,13 @@ use crate::stanzas;
 use crate::xml::Element;
 
 /// The tables that are read.
-pub const TABLES: [&str; 21] = [
+pub const TABLES: [&str; 23] = [
     "archive",
     "archive_prefs",
     "last",
     "muc_registered",
     "muc_room",
+    "muc_room_subscribers",
     "privacy_default_list",
     "privacy_list",
     "privacy_list_data",
@@ -31,6 +32,7 @@ pub const TABLES: [&str; 21] = [
     "pubsub_node_option",
     "pubsub_node_owner",
     "pubsub_state",
+    "push_session",
     "rostergroups",
     "rosterusers",
     "spool",
@@ -97,7 +99,6 @@ pub fn schema(row: &Row<'_>) -> Option<Schema> {
 /// `domain` is that of rows without `server_host`.
 pub fn owner_host<'a>(row: &'a Row<'_>, domain: &'a str) -> &'a str {
     let (column, default) = match row.table {
-        "muc_room_subscribers" => ("host", ""),
         "mix_channel" => ("service", ""),
         "mix_participant" | "mix_subscription" => ("domain", ""),
         _ => ("server_host", domain),
@@ -138,7 +139,7 @@ impl<'a> Reader<'a> {
             None => self.of_service(row, domain, out),
         };
         if let Err(reason) = result {
-            let owner = ["username", "name"]
+            let owner = ["username", "name", "room"]
                 .into_iter()
                 .map(|column| row.lossy(column))
                 .find(|it| !it.is_empty());
@@ -183,6 +184,14 @@ impl<'a> Reader<'a> {
             "vcard" => Part::Vcard(owned("vcard")?),
             "private_storage" => Part::private(row.text("namespace")?, owned("data")?),
             "privacy_default_list" => Part::PrivacyDefault(owned("name")?),
+            "push_session" => {
+                let options = match row.text("xml").unwrap_or_default() {
+                    "" => String::new(),
+                    xml => Element::parse(xml)?.to_xml(),
+                };
+                let time = row.integer("timestamp").ok();
+                Part::push(row.text("service")?, row.text("node")?, time, &options)?
+            }
             "archive_prefs" => super::preferences(
                 row.text("def")?,
                 &term(row, "always")?,
@@ -232,6 +241,13 @@ impl<'a> Reader<'a> {
                 &term(row, "opts")?,
                 out,
             )?,
+            "muc_room_subscribers" => {
+                let room = Address::new(row.text("room")?, row.text("host")?);
+                let nodes = term(row, "nodes")?;
+                let subscriber =
+                    super::room::subscriber(row.text("jid")?, row.text("nick")?, &nodes)?;
+                out.push(Fact::Subscriber(room, subscriber), 0);
+            }
             "muc_registered" => out.push(
                 Fact::Nickname(
                     Address::of(row.text("host")?),

@@ -2,6 +2,7 @@
 
 pub mod files;
 pub mod lua;
+mod push;
 mod services;
 pub mod sql;
 mod users;
@@ -46,6 +47,7 @@ fn document_reader(store: &str) -> Option<(&'static str, DocumentReader)> {
         "archive_prefs" | "archive2_prefs" => ("archive preferences", users::preferences),
         "vcard" => ("vCard", users::vcard),
         "private" => ("private XML", users::private),
+        "cloud_notify" => ("push registrations", push::registrations),
         "tombstones" => ("deleted accounts", users::tombstones),
         "pep" => ("PEP nodes", services::pep),
         "pubsub_nodes" => ("pubsub node", services::service_node),
@@ -67,13 +69,9 @@ fn document_damage(store: &str, key: &Address) -> Damage {
     }
 }
 
-/// Reports an entry of a store that has no reader. Users miss their push registrations.
+/// Reports an entry of a store that has no reader.
 fn unknown_store(store: &str, host: &str, out: &mut Collector<'_>) {
-    let damage = match store {
-        "cloud_notify" => Damage::lost_at(host),
-        _ => Damage::None,
-    };
-    out.unsupported(damage, format_args!("store {store}"), host, 1);
+    out.unknown(format_args!("store {store}"), host, 1);
 }
 
 /// The kind of data in a store of lists.

@@ -3,6 +3,7 @@
 use super::lua::Value;
 use crate::account::filled;
 use crate::collector::{Collector, Fact};
+use crate::hats::{self, Wearer};
 use crate::input::Parsed;
 use crate::model::{Address, Affiliation, Damage, Form, Group, Item, Node, Record, Room, Subject};
 use crate::stanzas::{self, set};
@@ -11,7 +12,7 @@ const ROOM: &str = "muc#roomconfig_";
 const NODE: &str = "pubsub#";
 
 /// The keys of a room's configuration that the import reads. The report names all others.
-const ROOM_KEYS: [&str; 19] = [
+const ROOM_KEYS: [&str; 20] = [
     "allow_member_invites",
     "allow_pm",
     "archiving",
@@ -27,6 +28,7 @@ const ROOM_KEYS: [&str; 19] = [
     "password",
     "persistent",
     "presence_broadcast",
+    "slow_mode_duration",
     "subject",
     "subject_from",
     "subject_time",
@@ -95,15 +97,15 @@ pub fn room(address: &Address, frozen: &Value<'_>, out: &mut Collector<'_>) -> P
         .flat_map(affiliations)
         .collect();
     let mut reasons = std::collections::HashMap::new();
+    let mut wearers = Vec::new();
     for (jid, details) in frozen.get("_affiliation_data").entries() {
         room.nicknames.extend(
             filled(details.get("reserved_nickname").text()).map(|nick| (jid.to_string(), nick)),
         );
-        if details.get("hats").entries().next().is_some() {
-            out.unsupported(Damage::lost(address), "hats", address, 1);
-        }
+        wearers.push(wearer(&jid, details.get("hats")));
         reasons.extend(filled(details.get("reason").text()).map(|reason| (jid, reason)));
     }
+    room.hats = hats::combine(address, Vec::new(), wearers, out);
     for it in room.affiliations.iter_mut() {
         it.reason = reasons.remove(it.jid.as_str());
     }
@@ -118,6 +120,21 @@ pub fn room(address: &Address, frozen: &Value<'_>, out: &mut Collector<'_>) -> P
     room.occupant_id_salt = filled(data.get("occupant_id_salt").text());
     out.record(Record::Room(Box::new(room)), 0);
     Ok(())
+}
+
+/// The hats of a user. Prosody shows only the active ones, and also those without a title.
+fn wearer(user: &str, hats: &Value<'_>) -> Wearer {
+    let active = hats
+        .entries()
+        .filter(|(_, hat)| hat.get("active").is_true());
+    let titled = active.map(|(uri, hat)| {
+        let title = hat.get("title").text().unwrap_or(&uri).to_owned();
+        (uri.into_owned(), Some(title))
+    });
+    Wearer {
+        user: Address::of(user),
+        hats: titled.collect(),
+    }
 }
 
 /// The value of `muc#roomconfig_allowpm`. Prosody 13 names the lowest role, and its earlier
@@ -167,6 +184,7 @@ fn room_config(data: &Value<'_>) -> Form {
         ("archiving", "enablearchiving"),
         ("history_length", "historylength"),
         ("presence_broadcast", "presencebroadcast"),
+        ("slow_mode_duration", "slow_mode_duration"),
     ] {
         form.extend(values(data.get(key)).map(|values| (format!("{ROOM}{field}"), values)));
     }

@@ -1,6 +1,7 @@
 //! Tests of the readers. The data in `tests/import` comes from real servers.
 
 mod access;
+mod apps;
 mod damage;
 mod databases;
 mod encodings;

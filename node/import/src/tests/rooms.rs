@@ -2,7 +2,7 @@
 
 use super::*;
 
-fn of_ejabberd(options: &str) -> Contents {
+pub(super) fn of_ejabberd(options: &str) -> Contents {
     let dump = format!(
         "{{tables,[]}}.\n{{muc_room,{{<<\"hall\">>,<<\"rooms.a.example\">>}},[{options}]}}.\n"
     );
@@ -22,11 +22,11 @@ fn of_prosody(options: &str) -> Contents {
 }
 
 impl Contents {
-    fn room_field(&self, name: &str) -> &str {
+    pub(super) fn room_field(&self, name: &str) -> &str {
         &all!(self, Room)[0].config[&format!("muc#roomconfig_{name}")][0]
     }
 
-    fn losses(&self) -> Vec<&str> {
+    pub(super) fn losses(&self) -> Vec<&str> {
         let lost = all!(self, Skipped)
             .into_iter()
             .filter(|it| it.damage != Damage::None);
@@ -92,13 +92,12 @@ fn the_options_of_ejabberd_that_muster_lacks_are_reported() {
 }
 
 #[test]
-fn subscriptions_and_lasting_roles_of_ejabberd_are_losses() {
+fn lasting_roles_of_ejabberd_are_losses() {
     let roles = r#"{roles,[{{<<"loud">>,<<"a.example">>,<<>>},visitor},{{<<"calm">>,<<"a.example">>,<<>>},participant}]}"#;
 
-    let contents = of_ejabberd(&format!("{roles},{{subscribers,[{{jid,<<>>,[]}}]}}"));
     assert_eq!(
-        contents.losses(),
-        ["MUC/Sub subscriptions", "role visitor of loud@a.example"]
+        of_ejabberd(roles).losses(),
+        ["role visitor of loud@a.example"]
     );
 
     let contents = of_ejabberd(&format!("{roles},{{members_by_default,false}}"));
@@ -123,6 +122,14 @@ fn a_room_of_prosody_allows_no_more_private_messages_than_before() {
     let contents = of_prosody("allow_pm = 'affiliated'; allow_modpm = true; logging = false;");
     assert_eq!(contents.room_field("allowpm"), "moderators");
     contents.assert_skipped(&["setting allow_pm", "setting allow_modpm"]);
+}
+
+#[test]
+fn a_room_of_prosody_keeps_its_slow_mode() {
+    let contents = of_prosody("slow_mode_duration = 30;");
+
+    assert_eq!(contents.room_field("slow_mode_duration"), "30");
+    contents.assert_skipped(&[]);
 }
 
 #[test]

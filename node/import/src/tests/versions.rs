@@ -88,10 +88,10 @@ fn ejabberd_25_in_sql() {
         INSERT INTO archive VALUES ('hall@rooms.a.example', 'a.example', 11, 'ada@a.example/r', '<message from="ada@a.example/r"><x
           xmlns="http://jabber.org/protocol/muc#user"><item jid="ada@a.example"/></x></message>', 'A''da', '');
         INSERT INTO archive VALUES ('ada', 'a.example', 8, '', '<message/>', NULL, 'o');
-        INSERT INTO push_session (username) VALUES ('ada');"#
+        INSERT INTO mix_pam (username) VALUES ('ada');"#
     );
     let contents = Contents::of(directory(&[("dump", &dump)]).path());
-    contents.assert_skipped(&["compress_xml", "table push_session"]);
+    contents.assert_skipped(&["compress_xml", "table mix_pam"]);
     assert_eq!(
         hashes(contents.account("ada@a.example").unwrap()),
         [ScramHash::Sha1, ScramHash::Sha512]

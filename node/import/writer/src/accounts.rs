@@ -197,12 +197,14 @@ impl Import<'_> {
             .transpose()?;
         let has_contacts = !account.roster.is_empty()
             || !account.requests.is_empty()
-            || fields.sections.contains_key(ledger::CONTACTS);
+            || !account.push.is_empty()
+            || fields.sections.contains_key(ledger::CONTACTS)
+            || fields.sections.contains_key(ledger::ENTRIES);
         let contacts = has_contacts
             .then(|| {
                 self.spool
                     .borrow_mut()
-                    .push(&(&account.roster, &account.requests))
+                    .push(&(&account.roster, &account.requests, &account.push))
             })
             .transpose()?;
         self.update_owner(&address, |owner| {

@@ -5,22 +5,21 @@ use futures_util::future::try_join_all;
 use jid::{BareJid, Jid};
 use muster_features::account::import as stored;
 use muster_features::account::last_activity::LastLogout;
-use muster_import::{Account, ArchivePreferences, Contact, Request};
+use muster_import::{Account, ArchivePreferences, Contact, PushRegistration, Request};
 use muster_proto::accounts::{records, references};
 use muster_proto::hooks::{FEATURES, State};
 use muster_proto::session::Item;
 use muster_proto::session::roster::REQUESTS;
 use muster_proto::stanza::PresenceType;
-use muster_proto::store::{Codec, Write};
-use muster_proto::xml::{Build, el};
+use muster_proto::store::Write;
+use muster_proto::xml::{Build, el, is_char};
 use muster_proto::{Stanza, ns};
-use serde::Deserialize;
 
 use super::accounts::Successor;
 use super::ledger::{self, Units};
 use super::report::{Kind, Outcome};
 use super::spool::Profile;
-use super::{CONCURRENT_MAX, Import, ImportError, Refusal, Result, convert};
+use super::{CONCURRENT_MAX, Import, Refusal, Result, convert};
 
 /// The bytes of spooled contacts after which the writes go to the store.
 const BATCH_BYTES_MAX: usize = 1 << 20;
@@ -49,33 +48,9 @@ fn request_write(account: &BareJid, from: &BareJid, request: &Request) -> Write 
     REQUESTS.set(account, from, &presence)
 }
 
-/// The times of a stored [`LastLogout`], in seconds since 1970.
-#[derive(Deserialize)]
-struct LogoutTimes {
-    at: u64,
-    /// 0 if an import has written the logout.
-    #[serde(default)]
-    log_in: u64,
-}
-
-/// The write of the last logout (XEP-0012).
-fn logout_write(account: &BareJid, seconds: u64, status: &str) -> Result<Write> {
-    let is_xml = |char: &char| matches!(char, '\t' | '\n' | ' '..='\u{fffd}' | '\u{10000}'..);
-    let status = String::from_iter(status.chars().filter(is_xml).take(STATUS_CHARS_MAX));
-    let logout = serde_json::json!({ "at": seconds, "status": status });
-    let logout: LastLogout = serde_json::from_value(logout).map_err(|error| {
-        ImportError::Refused(format!(
-            "a last-seen time cannot be converted: {error}. This is a bug; please report it"
-        ))
-    })?;
-    Ok(FEATURES
-        .with(Codec::JSON)
-        .set(account, LastLogout::NAME, &logout))
-}
-
 impl Import<'_> {
-    /// Merges the contacts and subscription requests of all accounts. Only now is it known which
-    /// local names have an account.
+    /// Merges the contacts, subscription requests and push registrations of all accounts. Only now
+    /// is it known which local names have an account.
     pub(super) async fn merge_contacts(&self) -> Result {
         self.target.flush().await?;
         let mut open: Vec<_> = self
@@ -105,8 +80,11 @@ impl Import<'_> {
     async fn account_contacts(&self, address: &BareJid) -> Result {
         let owner = self.owner(address).unwrap_or_default();
         let mut units = Units::default();
-        let (roster, requests): (Vec<Contact>, Vec<Request>) =
+        let (roster, requests, push): (Vec<Contact>, Vec<Request>, Vec<PushRegistration>) =
             self.spool.borrow().read(owner.contacts)?;
+        self.push_registrations(address, owner.is_new, &push)
+            .await?;
+
         if roster.len() > self.options().limits.roster_items_max {
             self.report.warn(
                 "Some rosters exceed limits.roster_items_max. Their users cannot add contacts."
@@ -290,33 +268,48 @@ impl Import<'_> {
         };
 
         let seconds = convert::time(*time).0 / 1_000;
-        // The user can log out until the maintenance begins, so the decision is repeated.
+        // The user can log in or out until the maintenance begins, so the decision is repeated.
         let is_due = is_new
             || (self.is_logout_due(address, seconds).await?
                 && self.take_out_of_service(address).await?
                 && self.is_logout_due(address, seconds).await?);
-        if is_due {
-            let write = logout_write(address, seconds, status)?;
-            units.force(Kind::LastSeen, "", vec![write]);
-        } else {
-            self.report.count(Kind::LastSeen, Outcome::Unchanged, 1);
+        if !is_due {
+            return Ok(());
         }
+
+        let legal = status.chars().filter(|char| is_char(*char));
+        let kept = String::from_iter(legal.take(STATUS_CHARS_MAX));
+        if kept != *status {
+            let reason = "Muster keeps its first 1,024 characters, without those that XML forbids.";
+            self.report
+                .detail("part of the last status text", address, reason);
+        }
+        let write = stored::last_logout(address, seconds, kept);
+        units.force(Kind::LastSeen, "", vec![write]);
         Ok(())
     }
 
-    /// Whether a logout of the source should replace the stored one. That is no reason to end the
-    /// sessions of somebody who has used Muster.
+    /// Whether a logout of the source should replace the stored one. Counts it otherwise. It is no
+    /// reason to end a session.
     async fn is_logout_due(&self, address: &BareJid, seconds: u64) -> Result<bool> {
         let select = FEATURES.raw().get(address, LastLogout::NAME);
         let json = self.target.read(select).await?.unwrap_or_default();
-        let Ok(LogoutTimes { at, log_in }) = serde_json::from_slice(&json) else {
+        let stored = serde_json::from_slice::<LastLogout>(&json).ok();
+        if stored.as_ref().is_some_and(|it| seconds <= it.seconds()) {
+            self.report.count(Kind::LastSeen, Outcome::Unchanged, 1);
+            return Ok(false);
+        }
+
+        if self.target.may_write(address) || stored.is_some_and(|it| it.awaits_first_login()) {
             return Ok(true);
-        };
-        if seconds <= at || log_in == 0 || self.target.may_write(address) {
-            return Ok(seconds > at);
         }
         self.target.begin().await?;
-        Ok(!self.target.has_nodes().await?)
+        let has_nodes = self.target.has_nodes().await?;
+        if has_nodes {
+            let reason = "Nodes are running, and a new time would end the sessions of the user.";
+            self.report.left_out(Kind::LastSeen, 1, address, reason);
+        }
+        Ok(!has_nodes)
     }
 
     /// The valid addresses of a list. The others are reported.

@@ -15,6 +15,7 @@ use muster_proto::store::{Codec, Select, Write, table};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use super::entries::Merged;
 use super::report::{Kind, Outcome};
 use super::{Import, Result};
 
@@ -26,6 +27,7 @@ table! {
 
 /// The sections of a ledger. Each is one field of [`IMPORTED`].
 pub(super) const DATA: &str = muster_proto::imported::DATA_SECTION;
+pub(super) const ENTRIES: &str = muster_proto::imported::ENTRIES_SECTION;
 pub(super) const CONTACTS: &str = "contacts";
 pub(super) const NODES: &str = "nodes";
 pub(super) const OFFLINE: &str = "offline";
@@ -99,7 +101,8 @@ impl Ledger {
     /// # Errors
     /// A stored section cannot be decoded.
     pub fn places(&self) -> Result<BTreeMap<Location, u64>> {
-        let mut places = BTreeMap::new();
+        let merged = self.get::<Merged>(ENTRIES)?.unwrap_or_default();
+        let mut places = BTreeMap::from_iter(merged.places);
         for name in [DATA, CONTACTS, NODES, OFFLINE] {
             places.extend(
                 self.get::<Section>(name)?
@@ -136,7 +139,7 @@ pub(super) fn write<T: Serialize + DeserializeOwned + 'static>(
 
 impl Location {
     /// The place that a write sets, and the digest of its value.
-    fn of(write: &Write, owner: &str) -> Option<(Self, u64)> {
+    pub fn of(write: &Write, owner: &str) -> Option<(Self, u64)> {
         let (key, position, value) = match write {
             Write::Put(key, value) => (key, Position::Document, value),
             Write::SetField(key, field, value) => (key, Position::Field(field.clone()), value),
@@ -225,20 +228,25 @@ impl Units {
 
 impl Import<'_> {
     /// The stored section of an owner. A new owner has none.
-    pub(super) async fn section(
+    pub(super) async fn section<T: Default + Serialize + DeserializeOwned + 'static>(
         &self,
         owner: &BareJid,
         name: &str,
         is_new: bool,
-    ) -> Result<Section> {
+    ) -> Result<T> {
         if is_new {
-            return Ok(Section::new());
+            return Ok(T::default());
         }
         Ok(self
             .target
             .read(IMPORTED.with(Codec::JSON).get(owner, name))
             .await?
             .unwrap_or_default())
+    }
+
+    /// The digest of the format of the source.
+    pub(super) fn format(&self) -> u16 {
+        hash64(self.settings.format.as_bytes()) as u16
     }
 
     /// The entry of an address that an import has brought.
@@ -316,7 +324,7 @@ impl Import<'_> {
         is_new: bool,
     ) -> Result<Vec<Write>> {
         let address = owner.as_str();
-        let format = hash64(self.settings.format.as_bytes()) as u16;
+        let format = self.format();
         let may_remove =
             self.settings.removes_missing || !units.is_incomplete && self.is_complete(label);
         let is_gone = |(name, unit): &(&String, &Unit)| {

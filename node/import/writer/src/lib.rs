@@ -16,14 +16,17 @@ mod cancellation;
 mod choice;
 mod contacts;
 mod convert;
+mod entries;
 mod files;
 mod groups;
+mod hats;
 pub mod jobs;
 mod ledger;
 pub mod mechanisms;
 mod messages;
 mod nodes;
 pub mod parts;
+mod push;
 mod quota;
 mod refusal;
 mod removals;
@@ -45,7 +48,7 @@ use muster_cluster::ProcessLock;
 use muster_import::{Address, Damage, Progress, Skipped};
 use muster_proto::accounts::AccountEnvironment;
 use muster_proto::domains::DomainState;
-use muster_proto::hooks::FEATURES;
+use muster_proto::hooks::{FEATURES, Features};
 use muster_proto::imported::IMPORTED;
 use muster_proto::options::{HostKind, Options};
 use muster_proto::room::import::ImportedRoom;
@@ -162,8 +165,8 @@ struct Owner {
     /// The vCard and the older bookmarks of an account, which are converted
     /// together with its nodes.
     profile: Option<spool::Position>,
-    /// The contacts and subscription requests of an account, which are converted when all
-    /// accounts are known.
+    /// The contacts, subscription requests and push registrations of an account, which are
+    /// converted when all accounts are known.
     contacts: Option<spool::Position>,
     /// The secret of a room, and whether the room is anonymous.
     room: Option<(Box<str>, bool)>,
@@ -205,6 +208,10 @@ struct Import<'a> {
     upload_bytes: RefCell<BTreeMap<String, u64>>,
     /// The key for digests of plain passwords.
     secret: [u8; 32],
+    /// The features, which decide about their settings of rooms.
+    features: Features,
+    /// Some hosts of push registrations that Muster may not reach.
+    unknown_app_servers: RefCell<BTreeSet<String>>,
 }
 
 /// Imports the chunks of a source.
@@ -245,6 +252,8 @@ pub async fn run(
         files,
         upload_bytes: RefCell::default(),
         secret,
+        features: Features::new(muster_features::all()),
+        unknown_app_servers: RefCell::default(),
     };
     import.target.run(import.work(chunks)).await
 }
@@ -315,6 +324,7 @@ impl Import<'_> {
         self.remove_missing().await?;
         self.merge_contacts().await?;
         self.warn_about_mechanisms();
+        self.warn_about_app_servers();
         self.warn_about_choices();
 
         let is_handled = |address: &BareJid| {

@@ -120,7 +120,7 @@ impl Import<'_> {
         if let Some(reason) = self.target.site_refusal(&entity).await? {
             return leave_out(reason.text());
         }
-        let section = self.section(&entity, ledger::NODES, false).await?;
+        let section: ledger::Section = self.section(&entity, ledger::NODES, false).await?;
         let mut exists = self.has_states(&entity).await?;
         if section.is_empty() && !exists {
             // A user can create the node until its maintenance begins.

@@ -88,10 +88,13 @@ fn weight(record: &Record) -> usize {
         Record::Account(account) => {
             let entries = account.roster.len() + account.requests.len() + account.blocked.len();
             let private: usize = account.private.iter().map(String::len).sum();
-            OWNER_WEIGHT + entries * MESSAGE_WEIGHT + private + length(&account.vcard)
+            let push: usize = account.push.iter().map(|it| it.xml.len()).sum();
+            OWNER_WEIGHT + entries * MESSAGE_WEIGHT + private + push + length(&account.vcard)
         }
         Record::Room(room) => {
-            OWNER_WEIGHT + room.affiliations.len() * MESSAGE_WEIGHT + length(&room.vcard)
+            let hats: usize = room.hats.iter().map(|hat| 1 + hat.users.len()).sum();
+            let entries = room.affiliations.len() + room.subscribers.len() + hats;
+            OWNER_WEIGHT + entries * MESSAGE_WEIGHT + length(&room.vcard)
         }
         Record::Group(group) => OWNER_WEIGHT + group.members.len() * MESSAGE_WEIGHT,
         Record::Node(node) => OWNER_WEIGHT + node.subscribers.len() * MESSAGE_WEIGHT,

@@ -17,7 +17,7 @@ use muster_proto::room::import::ImportedRoom;
 
 use crate::parts::Part;
 use crate::spool::{Position, Spool};
-use crate::{CONCURRENT_MAX, Import, ImportError, Result, Target, convert, rooms};
+use crate::{CONCURRENT_MAX, Import, ImportError, Result, Target, rooms};
 
 /// A quota of accounts or rooms, and its present use.
 struct QuotaUse {
@@ -191,7 +191,7 @@ impl Import<'_> {
             Part::Room(source) => {
                 let address = self.hosted(&source.address, HostKind::Rooms).ok()?;
                 let mut room = ImportedRoom::new(address.clone(), "");
-                room.configure(convert::fields(&source.config), &self.options().limits);
+                self.configure(&mut room, &source.config);
                 room.room().is_persistent().then_some(address)
             }
             _ => None,

@@ -23,6 +23,7 @@ pub(super) enum Kind {
     Private,
     Profile,
     LastSeen,
+    Push,
     Bookmarks,
     PepNode,
     Archived,
@@ -31,6 +32,8 @@ pub(super) enum Kind {
     Room,
     RoomPart,
     Affiliation,
+    Subscription,
+    Hat,
     RoomMessage,
     Node,
     File,
@@ -48,10 +51,11 @@ pub(super) enum Outcome {
 }
 
 impl Kind {
-    /// The kind that a ledger stores. Version 0.1.0 cannot read a ledger with [`Self::LastSeen`].
+    /// The kind that a ledger stores. Version 0.1.0 cannot read a ledger with a later kind.
     pub fn stored(self) -> Self {
         match self {
             Self::LastSeen => Self::Profile,
+            Self::Subscription => Self::RoomPart,
             other => other,
         }
     }
@@ -67,6 +71,7 @@ impl Kind {
             Self::Private => "private XML element",
             Self::Profile => "profile",
             Self::LastSeen => "last-seen time",
+            Self::Push => "push registration",
             Self::Bookmarks => "older bookmark list",
             Self::PepNode => "PEP node",
             Self::Archived => "archived message",
@@ -75,6 +80,8 @@ impl Kind {
             Self::Room => "room",
             Self::RoomPart => "room setting",
             Self::Affiliation => "room affiliation",
+            Self::Subscription => "room subscription",
+            Self::Hat => "hat",
             Self::RoomMessage => "room message",
             Self::Node => "pubsub node",
             Self::File => "uploaded file",

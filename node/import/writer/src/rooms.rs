@@ -12,12 +12,12 @@ use muster_proto::options::HostKind;
 use muster_proto::room::ROOM;
 use muster_proto::room::affiliations::{Affiliation, Entry};
 use muster_proto::room::import::ImportedRoom;
-use muster_proto::store::{Codec, Write};
+use muster_proto::store::Write;
 
 use super::ledger::{self, Section, Units};
 use super::mechanisms::keep_spelling;
 use super::report::{Kind, Outcome};
-use super::{Import, Refusal, Result, convert};
+use super::{CONCURRENT_MAX, Import, Refusal, Result, convert};
 
 /// The field of the ledger with the secret of the room. It tells the imported room from a later
 /// one with its address.
@@ -68,22 +68,9 @@ fn ignored_fields(config: &Form) -> impl Iterator<Item = (&'static str, &'static
     .filter_map(|(name, is_ignored, reason)| is_ignored.then_some((name, reason)))
 }
 
-/// The unit with the nicknames of a member, and its field among the states of the room.
-fn nickname_list_names(member: &str) -> (String, String) {
-    (
-        format!("nicknames of {member}"),
-        format!("nicknames\n{member}"),
-    )
-}
-
-/// The write that lets a member write without joining, like a member whom the API has added.
-///
-/// The room manages each member who has a list in its state `nicknames`. The list starts empty, so
-/// the import takes no nickname from another user. The room fills it when the member joins or writes.
-fn nickname_list_write(room: &BareJid, field: &str) -> Write {
-    FEATURES
-        .with(Codec::<Vec<String>>::JSON)
-        .set(room, field, &Vec::new())
+/// The name of the unit with the nicknames of a member.
+fn nickname_unit(member: &str) -> String {
+    format!("nicknames of {member}")
 }
 
 /// Lets the nicknames of a user stay until the merge ends that user's membership.
@@ -94,10 +81,10 @@ fn end_nickname_lists(
     units: &mut Units,
 ) {
     for user in ledger::unit_names(section, Kind::Affiliation) {
-        let (name, field) = nickname_list_names(user);
+        let name = nickname_unit(user);
         units.keep(Kind::RoomPart, &name);
         if !members.contains(user) {
-            let removal = FEATURES.remove(room, field.as_str());
+            let removal = FEATURES.remove(room, ImportedRoom::kept_nicks_field(user).as_str());
             units.remove_with((Kind::Affiliation, user), (Kind::RoomPart, &name), removal);
         }
     }
@@ -140,7 +127,7 @@ impl Import<'_> {
         let is_new = known.is_none();
         let secret = known.unwrap_or_else(|| HEXLOWER.encode(&rand::random::<[u8; 32]>()));
         let mut room = ImportedRoom::new(address.clone(), &secret);
-        for field in room.configure(convert::fields(&source.config), &self.options().limits) {
+        for field in self.configure(&mut room, &source.config) {
             self.report.detail(
                 format_args!("setting {field}"),
                 &address,
@@ -200,7 +187,7 @@ impl Import<'_> {
         // Only a private room has members who write from outside.
         if !room.is_anonymous() || has_value(&source.config, "membersonly", "1") {
             let earlier = (!is_new).then_some(&section);
-            self.add_nickname_lists(&address, &members, earlier, &mut units)
+            self.add_nickname_lists(&room, &members, earlier, &mut units)
                 .await?;
         }
         self.update_owner(&address, |owner| {
@@ -215,8 +202,19 @@ impl Import<'_> {
             )
             .await?,
         );
+        let earlier = fields.get(ledger::ENTRIES)?.unwrap_or_default();
+        writes.extend(self.hats(&address, is_new, &source.hats, earlier).await?);
         self.target.write(address.as_str(), writes);
         Ok(())
+    }
+
+    /// Applies the configuration of the source, and returns the names of the refused fields.
+    pub(super) fn configure(&self, room: &mut ImportedRoom, config: &Form) -> Vec<String> {
+        room.configure(
+            convert::fields(config),
+            &self.options().limits,
+            &self.features,
+        )
     }
 
     /// Why a room is left out. `is_new`: no earlier run has imported it.
@@ -255,32 +253,32 @@ impl Import<'_> {
     /// a room that is not new.
     async fn add_nickname_lists(
         &self,
-        room: &BareJid,
+        room: &ImportedRoom,
         members: &BTreeSet<String>,
         earlier: Option<&Section>,
         units: &mut Units,
     ) -> Result {
+        let is_imported = |member: &str| {
+            earlier.is_some_and(|it| ledger::has_unit(it, Kind::RoomPart, &nickname_unit(member)))
+        };
+        let unknown = members
+            .iter()
+            .filter(|it| earlier.is_some() && !is_imported(it));
+        let unknown = Vec::from_iter(unknown.map(|it| ImportedRoom::kept_nicks_field(it)));
+        let mut stored = BTreeSet::new();
+        for fields in unknown.chunks(CONCURRENT_MAX) {
+            let select = FEATURES.raw().get_many(&room.room().address, fields);
+            stored.extend(self.target.read(select).await?.into_iter().map(|it| it.0));
+        }
+
+        // The list is a unit of its own, so that a chosen nickname does not hold up a later ban.
         for member in members {
-            let (name, field) = nickname_list_names(member);
-            let has_list = match earlier {
-                Some(section) if ledger::has_unit(section, Kind::RoomPart, &name) => true,
-                Some(_) => {
-                    self.target
-                        .read(FEATURES.contains(room, field.as_str()))
-                        .await?
-                }
-                None => false,
-            };
-            // The list is a unit of its own, so that a chosen nickname does not hold up a later ban.
-            if has_list {
+            let name = nickname_unit(member);
+            if is_imported(member) || stored.contains(&ImportedRoom::kept_nicks_field(member)) {
                 units.keep(Kind::RoomPart, name);
                 self.report.count(Kind::RoomPart, Outcome::Unchanged, 1);
             } else {
-                units.add(
-                    Kind::RoomPart,
-                    name,
-                    vec![nickname_list_write(room, &field)],
-                );
+                units.add(Kind::RoomPart, name, vec![room.kept_nicks_write(member)]);
             }
         }
         Ok(())
@@ -302,6 +300,11 @@ impl Import<'_> {
             );
         }
         units.add(Kind::Room, "", room.description_writes());
+        units.add(
+            Kind::RoomPart,
+            "of features",
+            Vec::from_iter(room.settings_write()),
+        );
         let prepare =
             |(jid, nick): &(String, String)| Some((Jid::new(jid).ok()?.into_bare(), nick.clone()));
         let mut nicknames: std::collections::BTreeMap<_, _> =

@@ -1,6 +1,7 @@
 //! `muster import` beside running nodes. `tests/import` checks the data of real servers.
 
 mod access;
+mod apps;
 mod behaviour;
 mod requests;
 

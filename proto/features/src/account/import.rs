@@ -17,16 +17,59 @@ use muster_proto::pubsub::import::{ImportedItem, ImportedNode, is_name};
 use muster_proto::pubsub::{Access, Config, ITEMS_MAX};
 use muster_proto::store::{Codec, Write};
 use muster_proto::xml::el;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 
 use super::archive::Preferences;
 use super::avatars::Picture;
 use super::blocking::{Blocked, Change};
 use super::conversion::with_children;
+use super::last_activity::LastLogout;
 use super::{bookmarks, private, vcard, vcard4};
 use crate::server::user_search;
 
 /// The nodes of an account by name.
 pub type ImportedNodes = BTreeMap<String, ImportedNode>;
+
+/// A stored state whose entries an import merges one by one, because both servers can have
+/// changed it.
+pub trait Entries: Default + DeserializeOwned {
+    /// The field of [`FEATURES`] with the state.
+    const FIELD: &'static str;
+
+    /// The identity of an entry. An entry sorts after those that it needs.
+    type Key: Ord + Serialize;
+
+    /// Each entry, with a text that changes when a user changes the entry.
+    fn entries(&self) -> BTreeMap<Self::Key, String>;
+
+    /// The name of an entry in a report. It has no secret.
+    fn describe(key: &Self::Key) -> String;
+
+    /// Adds or replaces an entry with that of `source`.
+    ///
+    /// # Errors
+    /// See [`EntryError`]. The state is unchanged.
+    fn insert(&mut self, key: &Self::Key, source: &Self) -> Result<(), EntryError>;
+
+    /// Removes an entry.
+    ///
+    /// # Errors
+    /// See [`EntryError`]. The state is unchanged.
+    fn remove(&mut self, key: &Self::Key) -> Result<(), EntryError>;
+
+    /// The writes that store the state and its indexes. A state without entries has none.
+    fn writes(&self, owner: &BareJid, options: &Options) -> Vec<Write>;
+}
+
+/// Why an entry cannot change.
+#[derive(Debug, PartialEq, Eq)]
+pub enum EntryError {
+    /// Another entry needs this one, or this one needs another.
+    Dependency,
+    /// The state is full. The text names the limit.
+    Limit(String),
+}
 
 /// The write of the state of a feature.
 pub(crate) fn state_write<S: State>(owner: &BareJid, state: &S) -> Write {
@@ -38,6 +81,11 @@ pub fn block_list(account: &BareJid, addresses: Vec<Jid>) -> Write {
     let mut blocked = Blocked::default();
     blocked.apply(Change::Block(addresses));
     state_write(account, &blocked)
+}
+
+/// The write of the last logout (XEP-0012), which has happened at `seconds` since 1970.
+pub fn last_logout(account: &BareJid, seconds: u64, status: String) -> Write {
+    state_write(account, &LastLogout::imported(seconds, status))
 }
 
 /// The write of archive preferences (XEP-0441).

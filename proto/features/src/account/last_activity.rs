@@ -25,12 +25,27 @@ pub struct LastLogout {
     at: u64,
     /// The status of the last presence.
     status: String,
-    /// When that client had logged in, in seconds since 1970.
+    /// When that client had logged in, in seconds since 1970. After an import, this is 0 until
+    /// the first login.
     #[serde(default)]
     log_in: u64,
 }
 
 impl LastLogout {
+    /// A logout from another server.
+    pub(crate) fn imported(at: u64, status: String) -> Self {
+        Self {
+            at,
+            status,
+            log_in: 0,
+        }
+    }
+
+    /// Whether the logout comes from an import, and the user has not logged in since.
+    pub fn awaits_first_login(&self) -> bool {
+        self.log_in == 0
+    }
+
     /// The time of that client's login, or else of its logout, in seconds since 1970.
     pub fn login_seconds(&self) -> u64 {
         if self.log_in > 0 {
@@ -41,7 +56,7 @@ impl LastLogout {
     }
 
     /// The time of the logout, in seconds since 1970.
-    pub(crate) fn seconds(&self) -> u64 {
+    pub fn seconds(&self) -> u64 {
         self.at
     }
 }
@@ -74,6 +89,7 @@ impl Feature for LastActivity {
             handler!(uptime),
         );
         hooks.iq_get(AddressKind::Account, ns::LAST, "query", last_activity);
+        hooks.on(HookPoint::Bound, on_bound);
         hooks.on(HookPoint::Unavailable, on_unavailable);
     }
 }
@@ -120,6 +136,15 @@ pub(crate) fn last_login(session: &Session) -> Option<Timestamp> {
             .filter(|logout| logout.log_in > 0)
     };
     now.or_else(|| before().map(|logout| Timestamp(logout.log_in * 1_000)))
+}
+
+/// Records the first login after an import, so that a later run knows that the user can be online.
+fn on_bound(cx: &mut Cx<'_, '_>, _: &Event<'_>) {
+    let logout = cx.session.features.get::<LastLogout>();
+    if let Some(imported) = logout.filter(|it| it.awaits_first_login()).cloned() {
+        let log_in = cx.step.date.0 / 1_000;
+        cx.persist::<LastLogout>(&LastLogout { log_in, ..imported });
+    }
 }
 
 fn on_unavailable(cx: &mut Cx<'_, '_>, event: &Event<'_>) {

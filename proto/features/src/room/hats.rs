@@ -1,6 +1,8 @@
 //! Hats (XEP-0317): titles such as "Teacher" that administrators of a room define and give to
 //! people. The room shows them in presence.
 
+mod import;
+
 use std::collections::BTreeMap;
 
 use data_encoding::HEXLOWER;
@@ -122,7 +124,33 @@ impl State for RoomHats {
     }
 }
 
+impl Hat {
+    /// Whether a text is an angle of the colour wheel.
+    pub fn is_hue(text: &str) -> bool {
+        text.len() <= TEXT_BYTES_MAX
+            && text
+                .parse()
+                .is_ok_and(|hue: f64| (0.0..=360.0).contains(&hue))
+    }
+}
+
 impl RoomHats {
+    /// Fails with the limit if a new hat would exceed it.
+    fn check_room_for_hat(&self, uri: &str) -> Result<(), String> {
+        if self.hats.len() >= HATS_MAX && self.hat(uri).is_none() {
+            return Err(format!("A room can have {HATS_MAX} hats."));
+        }
+        Ok(())
+    }
+
+    /// Fails with the limit if a further user with a hat would exceed it.
+    fn check_room_for_user(&self, user: &BareJid) -> Result<(), String> {
+        if self.worn.len() >= USERS_MAX && !self.worn.contains_key(user) {
+            return Err(format!("{USERS_MAX} users can have hats in a room."));
+        }
+        Ok(())
+    }
+
     fn hat(&self, uri: &str) -> Option<&Hat> {
         self.hats.iter().find(|hat| hat.uri == uri)
     }
@@ -382,19 +410,12 @@ fn parse_form(step: &str, form: &Form, room_hats: &RoomHats) -> Result<HatChange
         text(var)?
             .ok_or_else(|| Condition::BadRequest.text(format!("The form lacks a value: {var}.")))
     };
+    let full = |limit: String| Condition::ResourceConstraint.text(limit);
     let uri = required("hats#uri")?;
-    let is_known = room_hats.hat(&uri).is_some();
     if step == "create" {
-        if !is_known && room_hats.hats.len() >= HATS_MAX {
-            return Err(
-                Condition::ResourceConstraint.text(format!("A room can have {HATS_MAX} hats."))
-            );
-        }
+        room_hats.check_room_for_hat(&uri).map_err(full)?;
         let hue = text("hats#hue")?;
-        if hue.as_ref().is_some_and(|hue| {
-            !hue.parse()
-                .is_ok_and(|hue: f64| (0.0..=360.0).contains(&hue))
-        }) {
+        if hue.as_ref().is_some_and(|hue| !Hat::is_hue(hue)) {
             return Err(Condition::NotAcceptable.text("The colour is an angle from 0 to 360."));
         }
         return Ok(HatChange::Made(Hat {
@@ -403,7 +424,7 @@ fn parse_form(step: &str, form: &Form, room_hats: &RoomHats) -> Result<HatChange
             hue,
         }));
     }
-    if !is_known {
+    if room_hats.hat(&uri).is_none() {
         return Err(Condition::ItemNotFound.text("This room has no such hat."));
     }
     if step == "destroy" {
@@ -416,10 +437,7 @@ fn parse_form(step: &str, form: &Form, room_hats: &RoomHats) -> Result<HatChange
     if step == "unassign" {
         return Ok(HatChange::Unassigned(user, uri));
     }
-    if room_hats.worn.len() >= USERS_MAX && !room_hats.worn.contains_key(&user) {
-        return Err(Condition::ResourceConstraint
-            .text(format!("{USERS_MAX} users can have hats in a room.")));
-    }
+    room_hats.check_room_for_user(&user).map_err(full)?;
     Ok(HatChange::Assigned(user, uri))
 }
 

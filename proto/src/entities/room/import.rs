@@ -8,11 +8,12 @@ use super::anonymity::hide_sender;
 use super::archived::add_author;
 use super::join::nickname;
 use super::key::RoomKey;
+use super::members::KeptNicks;
 use super::quota::QuotaOwner;
 use super::settings::Settings;
 use super::subscribers::Subscriber;
 use super::{Room, Subject};
-use crate::entities::hooks::{FeatureChange, State};
+use crate::entities::hooks::{FeatureChange, Features, State};
 use crate::entities::machine::{Machine, Timestamp};
 use crate::entities::session::subscribed_rooms::SubscribedRoom;
 use crate::form::{Field, Form, FormKind};
@@ -21,7 +22,7 @@ use crate::model::archive::next_id;
 use crate::model::mucsub::{ALLOW_FIELD, Subscription};
 use crate::model::options::{Limits, Options};
 use crate::ns;
-use crate::stanza::{Facts, Kind, MessageType, Stanza};
+use crate::stanza::{Facts, Kind, MessageType, Stanza, StanzaError};
 use crate::store::Write;
 use crate::xml::{Build, el};
 
@@ -52,30 +53,44 @@ impl ImportedRoom {
         &self.0
     }
 
-    /// Applies the fields of a configuration form, and returns the names of those that were
-    /// refused. A room whose password is refused admits only members.
+    /// Applies the fields of a configuration form, also those of features, and returns the names
+    /// of those that were refused. A room whose password is refused admits only members.
     pub fn configure(
         &mut self,
         fields: impl Iterator<Item = Field>,
         limits: &Limits,
+        features: &Features,
     ) -> Vec<String> {
-        let config = &mut self.0.config;
         let mut refused = vec![];
 
         // The password alone turns the protection on.
         for field in fields.filter(|field| field.var != "muc#roomconfig_passwordprotectedroom") {
             let name = field.var.clone();
-            match config.changed(
-                &Form::new(FormKind::Submit, ns::MUC_ROOMCONFIG).field(field),
-                limits,
-            ) {
-                Ok(changed) => *config = changed,
-                Err(_) => refused.push(name),
+            let form = Form::new(FormKind::Submit, ns::MUC_ROOMCONFIG).field(field);
+            if self.submit(&form, limits, features).is_err() {
+                refused.push(name);
             }
         }
 
-        config.members_only |= refused.iter().any(|name| name.ends_with("_roomsecret"));
+        self.0.config.members_only |= refused.iter().any(|name| name.ends_with("_roomsecret"));
         refused
+    }
+
+    fn submit(
+        &mut self,
+        form: &Form,
+        limits: &Limits,
+        features: &Features,
+    ) -> Result<(), StanzaError> {
+        let mut config = self.0.config.changed(form, limits)?;
+        let settings = self.0.changed_settings(form, &mut config, features)?;
+
+        self.0.config = config;
+        if let Some(settings) = settings {
+            let change = FeatureChange::new::<Settings>(&settings);
+            self.0.features.apply(change);
+        }
+        Ok(())
     }
 
     /// Sets the subject.
@@ -93,6 +108,25 @@ impl ImportedRoom {
             self.0.document(&self.0.config),
             self.0.listing(&self.0.config),
         ]
+    }
+
+    /// The write of the settings that are stored apart from the configuration, if the room has any.
+    pub fn settings_write(&self) -> Option<Write> {
+        let json = self.0.features.json(Settings::NAME)?;
+        Some(self.0.feature_write(Settings::NAME, Some(json)))
+    }
+
+    /// The field of the room's states with the nicknames that the room keeps for a member.
+    pub fn kept_nicks_field(member: &str) -> String {
+        KeptNicks::field(member)
+    }
+
+    /// The write that lets a member write without joining, like a member whom the API has added.
+    ///
+    /// The list of nicknames starts empty, so the import takes no nickname from another user. The
+    /// room fills it when the member joins or writes.
+    pub fn kept_nicks_write(&self, member: &str) -> Write {
+        self.0.kept_nick_write(member, &[])
     }
 
     /// The write of the secret key.

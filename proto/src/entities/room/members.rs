@@ -72,6 +72,11 @@ impl State for KeptNicks {
 }
 
 impl KeptNicks {
+    /// The stored field of a member.
+    pub(super) fn field(user: &str) -> String {
+        format!("{}\n{user}", Self::NAME)
+    }
+
     /// All members and their nicknames, among the states of a room.
     fn all(states: &States) -> impl Iterator<Item = (&BareJid, &Vec<String>)> {
         states
@@ -109,12 +114,13 @@ impl Room {
 
     /// The writes that store all nicknames.
     pub(super) fn kept_nick_writes(&self) -> impl Iterator<Item = Write> {
-        KeptNicks::all(&self.features).map(|(user, nicks)| {
-            self.feature_write(
-                &format!("{}\n{user}", KeptNicks::NAME),
-                Some(json!(nicks).to_string()),
-            )
-        })
+        KeptNicks::all(&self.features)
+            .map(|(user, nicks)| self.kept_nick_write(user.as_str(), nicks))
+    }
+
+    /// The write that stores the nicknames of one member.
+    pub(super) fn kept_nick_write(&self, user: &str, nicks: &[String]) -> Write {
+        self.feature_write(&KeptNicks::field(user), Some(json!(nicks).to_string()))
     }
 
     /// Keeps a free nickname for a member, or for the bots.

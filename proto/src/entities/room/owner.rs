@@ -129,7 +129,7 @@ impl Room {
             .offered_config(step)
             .changed(form, &step.options.limits)
             .and_then(|mut config| {
-                let settings = self.changed_settings(form, &mut config, step)?;
+                let settings = self.changed_settings(form, &mut config, step.features)?;
                 let items = affiliation_changes(&self.affiliations, form, step)?;
                 let affected = affected(&self.occupants, &self.config, &config);
                 let remain = affected

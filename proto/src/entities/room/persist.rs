@@ -33,7 +33,7 @@ use crate::entities::machine::{Env, Step, Timestamp, answers};
 use crate::model::archive::{HISTORY, Remains, id_of_copy};
 use crate::model::authorization::Requester;
 use crate::model::events::journal::JOURNAL_HEADS;
-use crate::model::imported::IMPORTED;
+use crate::model::imported::{DATA_SECTION, ENTRIES_SECTION, IMPORTED};
 use crate::model::lists::{Listing, ROOMS};
 use crate::model::profile::VCARD;
 use crate::ns;
@@ -409,7 +409,8 @@ impl Room {
         let mut writes =
             Vec::from_iter(tables.map(|table| Write::Remove(table.key(&self.address))));
         writes.extend([
-            IMPORTED.remove(&self.address, crate::model::imported::DATA_SECTION),
+            IMPORTED.remove(&self.address, DATA_SECTION),
+            IMPORTED.remove(&self.address, ENTRIES_SECTION),
             self.unlisting(),
         ]);
         writes.extend(self.quota_release_write());

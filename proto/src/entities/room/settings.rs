@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::Room;
 use super::config::{Config, HISTORY_FIELD, TEXT_BYTES_MAX};
 use super::stored_names::IN_CONFIG;
-use crate::entities::hooks::State;
+use crate::entities::hooks::{Features, State};
 use crate::entities::machine::Env;
 use crate::form::{Field, FieldKind, Form, invalid_value};
 use crate::stanza::StanzaError;
@@ -70,7 +70,7 @@ impl Room {
         &self,
         form: &Form,
         config: &mut Config,
-        env: &Env<'_>,
+        features: &Features,
     ) -> Result<Option<Settings>, StanzaError> {
         let old = self.features.get::<Settings>().cloned().unwrap_or_default();
         let mut new = old.clone();
@@ -82,7 +82,7 @@ impl Room {
 
         new.change_reach(form, config)?;
 
-        for (field, is_valid) in &env.features.room().settings {
+        for (field, is_valid) in &features.room().settings {
             let var = &field.var;
             let value = match field.kind {
                 Some(FieldKind::Boolean) => {

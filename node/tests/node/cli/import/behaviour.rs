@@ -4,11 +4,11 @@ use muster_proto::hooks::FEATURES;
 
 use super::*;
 
-const HALL: &str = "hall@conference.montague.lit";
-const CONFLICT: &str = "Muster's version stays";
+pub(super) const HALL: &str = "hall@conference.montague.lit";
+pub(super) const CONFLICT: &str = "Muster's version stays";
 
 /// A dump of ejabberd with the users `ann` and `bob`, and further rows.
-fn dump(rows: &str) -> String {
+pub(super) fn dump(rows: &str) -> String {
     format!(
         "INSERT INTO users (username, server_host, password) \
          VALUES ('ann', '{DOMAIN}', '{PASSWORD}'), ('bob', '{DOMAIN}', '{PASSWORD}');\n{rows}"
@@ -16,7 +16,7 @@ fn dump(rows: &str) -> String {
 }
 
 /// The row of [`HALL`] with these options and affiliations.
-fn room(options: &str, affiliations: &[(&str, &str)]) -> String {
+pub(super) fn room(options: &str, affiliations: &[(&str, &str)]) -> String {
     let entry = |(name, word): &(&str, &str)| {
         format!("{{{{<<\"{name}\">>,<<\"{DOMAIN}\">>,<<>>}},{{{word},<<>>}}}}")
     };
@@ -35,24 +35,24 @@ fn logout(seconds: u64, status: &str) -> String {
 }
 
 impl Server {
-    fn import_dump(&self, rows: &str) -> String {
+    pub(super) fn import_dump(&self, rows: &str) -> String {
         let file = self.scene.file("old.sql", &dump(rows));
         self.scene.says(&["import", text(&file)], "")
     }
 
-    fn user(&self, name: &str) -> Client {
+    pub(super) fn user(&self, name: &str) -> Client {
         self.enter(&format!("{name}@{DOMAIN}"))
     }
 }
 
-fn join(client: &mut Client, nick: &str) {
+pub(super) fn join(client: &mut Client, nick: &str) {
     client.join(HALL, nick);
     client.until("<subject");
     client.until("</message>");
 }
 
 /// Sends a message to [`HALL`].
-fn write(client: &mut Client) {
+pub(super) fn write(client: &mut Client) {
     client.say(&format!(
         "<message to='{HALL}' type='groupchat'><body>hello</body></message>"
     ));
@@ -165,18 +165,71 @@ fn a_run_that_finds_no_account_writes_nothing() {
 }
 
 #[test]
-fn subscriptions_to_rooms_and_push_registrations_are_lost_data() {
+fn the_channels_of_mix_are_lost_data() {
     let server = Server::of_customer();
-    for table in ["muc_room_subscribers", "push_session"] {
-        let row = format!("INSERT INTO {table} (server_host) VALUES ('{DOMAIN}');\n");
-        let file = server.scene.file("old.sql", &dump(&row));
+    let row = format!("INSERT INTO mix_pam (server_host) VALUES ('{DOMAIN}');\n");
+    let file = server.scene.file("old.sql", &dump(&row));
 
-        assert_eq!(server.scene.refuses(&["import", text(&file)], "").0, 1);
-        let report = server
-            .scene
-            .says(&["import", text(&file), "--accept-data-loss"], "");
-        assert!(report.contains(&format!("lost table {table}")), "{report}");
-    }
+    assert_eq!(server.scene.refuses(&["import", text(&file)], "").0, 1);
+    let report = server
+        .scene
+        .says(&["import", text(&file), "--accept-data-loss"], "");
+    assert!(report.contains("lost table mix_pam"), "{report}");
+}
+
+#[test]
+fn a_room_keeps_its_slow_mode() {
+    let server = Server::of_customer();
+    let source = server.prosody_rooms(&["hall"]);
+    let room = "return { _data = { persistent = true; slow_mode_duration = 3600 } };";
+    std::fs::write(
+        source.join("conference%2emontague%2elit/config/hall.dat"),
+        room,
+    )
+    .unwrap();
+    server.import_dump("");
+    server
+        .scene
+        .says(&["import", text(&source), ONLY_ROOMS], "");
+
+    let _node = server.start();
+    let mut bob = server.user("bob");
+    join(&mut bob, "Bob");
+    write(&mut bob);
+    bob.until("<body>hello</body>");
+    write(&mut bob);
+    bob.until("<policy-violation");
+}
+
+#[test]
+fn the_report_names_a_status_text_that_is_cut() {
+    let server = Server::of_customer();
+
+    let report = server.import_dump(&logout(1_600_000_000, &"ä".repeat(1_024)));
+    assert!(!report.contains("status text"), "{report}");
+    let report = server.import_dump(&logout(1_700_000_000, &"ä".repeat(1_025)));
+    assert!(report.contains("status text: bob@"), "{report}");
+}
+
+#[test]
+fn a_later_time_reaches_an_unused_account_and_does_not_end_a_first_session() {
+    let server = Server::of_customer();
+    let logouts = |seconds| logout(seconds, "") + &logout(seconds, "").replace("'bob'", "'ann'");
+    let stored = |name: &str| {
+        let json = server.read(FEATURES.raw().get(format!("{name}@{DOMAIN}"), "last"));
+        serde_json::from_slice::<Value>(&json.unwrap()).unwrap()
+    };
+    server.import_dump(&logouts(1_600_000_000));
+    let _node = server.start();
+    let mut bob = server.user("bob");
+    wait_until(|| stored("bob")["log_in"] != 0);
+
+    server.import_dump(&logouts(1_700_000_000));
+
+    assert_eq!(stored("ann")["at"], 1_700_000_000);
+    assert_eq!(stored("bob")["at"], 1_600_000_000);
+    bob.say("<iq type='get' id='alive'><ping xmlns='urn:xmpp:ping'/></iq>");
+    bob.until("id='alive'");
 }
 
 #[test]
@@ -265,9 +318,9 @@ fn a_symbolic_link_does_not_excuse_a_source_without_accounts() {
 }
 
 #[test]
-fn the_push_registrations_of_a_domain_that_is_left_out_are_no_loss() {
+fn the_channels_of_a_domain_that_is_left_out_are_no_loss() {
     let server = Server::of_customer();
-    let row = |host| format!("INSERT INTO push_session (server_host) VALUES ('{host}');\n");
+    let row = |host| format!("INSERT INTO mix_pam (server_host) VALUES ('{host}');\n");
     server.import_dump(&row("unserved.example"));
 
     let file = server.scene.file("old.sql", &dump(&row(DOMAIN)));

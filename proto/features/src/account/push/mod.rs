@@ -39,6 +39,7 @@ use crate::room::retraction::retracted_id;
 use details::{Details, Original};
 use encrypted::Preview;
 use outbox::Budget;
+pub use registrations::import::ImportedRegistrations;
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 /// The longest stanza id that an event includes, in bytes.

@@ -1,9 +1,11 @@
 //! The registrations of an account (XEP-0357 §5, §6, §8). Each belongs to a device and
 //! outlives its sessions.
 
+pub(super) mod import;
+
 use std::time::Duration;
 
-use jid::{FullJid, Jid};
+use jid::{BareJid, FullJid, Jid};
 use minidom::Element;
 use muster_proto::accounts::Revocation;
 use muster_proto::hooks::{Cx, IqAnswer, State, Verdict};
@@ -104,6 +106,35 @@ impl State for Registrations {
 }
 
 impl Registration {
+    /// The registration at an app server that an `<enable/>` describes, without its device.
+    fn new(account: &BareJid, enable: &Element, service: Jid) -> Result<Self, StanzaError> {
+        let node = enable.attr("node").map(ToOwned::to_owned);
+        let options = enable.get_child("x", ns::DATA).map(String::from);
+        let exceeds = |text: &Option<String>, max| text.as_ref().is_some_and(|it| it.len() > max);
+        if service.to_bare() == *account
+            || exceeds(&node, NODE_BYTES_MAX)
+            || exceeds(&options, OPTIONS_BYTES_MAX)
+        {
+            let text = "This server cannot send notifications there.";
+            return Err(Condition::NotAcceptable.text(text));
+        }
+
+        let encryption = Encryption::parse(enable)?;
+        Ok(Self {
+            number: 0,
+            service,
+            node,
+            options,
+            device: None,
+            wants_priority: encryption.is_some() || enable.has_child("priority", PRIORITY),
+            encryption,
+            filters: Filters::parse(enable)?,
+            resource: None,
+            seen: Timestamp::default(),
+            stored: None,
+        })
+    }
+
     /// The newest session of the device.
     pub(super) fn client<'a>(&self, session: &'a Session) -> Option<&'a Resource> {
         session
@@ -207,28 +238,18 @@ fn parse(
     service: Jid,
     resource: Option<String>,
 ) -> Result<Registration, StanzaError> {
-    let node = enable.attr("node").map(ToOwned::to_owned);
-    let options = enable.get_child("x", ns::DATA).map(String::from);
-    if cx.session.is_own(&service)
-        || node
-            .as_ref()
-            .is_some_and(|node| node.len() > NODE_BYTES_MAX)
-        || options
-            .as_ref()
-            .is_some_and(|options| options.len() > OPTIONS_BYTES_MAX)
-    {
-        return Err(Condition::NotAcceptable.text("This server cannot send notifications there."));
-    }
+    let new = Registration::new(&cx.session.address, enable, service)?;
+    let Registration { service, node, .. } = &new;
     let is_direct = service.as_str() == cx.session.address.domain().as_str();
     let device = is_direct
         .then(|| direct::parse(cx, enable).map(Box::new))
         .transpose()?;
-    let options = options.filter(|_| !is_direct);
+    let options = new.options.clone().filter(|_| !is_direct);
     // A direct registration needs no node. Without one, a new token replaces that of the same
     // resource and service.
     let is_same = |known: &&Registration| {
-        known.service == service
-            && known.node == node
+        known.service == *service
+            && known.node == *node
             && device
                 .as_ref()
                 .zip(known.device.as_ref())
@@ -246,21 +267,13 @@ fn parse(
     let seen = known
         .filter(|known| !known.is_outdated(cx.step.date))
         .map_or(cx.step.date, |known| known.seen);
-    let encryption = Encryption::parse(enable)?;
-    let filters = Filters::parse(enable)?;
-    let wants_priority = encryption.is_some() || enable.has_child("priority", PRIORITY);
     Ok(Registration {
         number,
-        service,
-        node,
         options,
         device,
-        encryption,
-        filters,
-        wants_priority,
         resource,
         seen,
-        stored: None,
+        ..new
     })
 }
 
