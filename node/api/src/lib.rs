@@ -53,6 +53,8 @@ use permission::Permission;
 
 /// The maximum size of a JSON request, in bytes.
 const JSON_BYTES_MAX: usize = 64 * 1024;
+/// The same for the declaration of a room, which can name thousands of members.
+const ROOM_BYTES_MAX: usize = 512 * 1024;
 
 /// The result of a handler.
 pub type ApiResult<T = Done> = Result<Json<T>, ApiError>;
@@ -168,6 +170,11 @@ pub fn system(shared: &Shared) -> Result<System, ApiError> {
 pub(crate) fn body_bytes_max(path: &str) -> usize {
     if path == "/rules" {
         muster_proto::rules::LIST_BYTES_MAX
+    } else if path
+        .strip_prefix("/rooms/")
+        .is_some_and(|rest| !rest.contains('/'))
+    {
+        ROOM_BYTES_MAX
     } else {
         JSON_BYTES_MAX
     }

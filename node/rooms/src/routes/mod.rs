@@ -18,8 +18,8 @@ pub static OPERATIONS: &[Operation] = operations! {
     /// One room with its occupants, without its messages.
     get "/rooms/{jid}" by_path(Scope::Read) => rooms::show;
     /// Creates a persistent room, or gives an existing one the declared settings and affiliations,
-    /// and says what has changed. 409: the lists are full, a nickname is taken, a user cannot have
-    /// the affiliation, or the room would lose its last owner.
+    /// and says what has changed. A refused request changes nothing. 409: the lists are full, a
+    /// nickname is taken, a user cannot have the affiliation, or the room would lose its last owner.
     put "/rooms/{jid}" by_path(Scope::Rooms) => declarations::room;
     /// Destroys a room (XEP-0045 §10.9).
     delete "/rooms/{jid}" by_path(Scope::Rooms) => rooms::remove;

@@ -18,8 +18,10 @@ use muster_api::{ApiResult, Done, system};
 use muster_features::admin::adhoc::inspection::InspectRoom;
 use muster_proto::form::{Field, FieldKind, Form, FormKind};
 use muster_proto::ns;
+use muster_proto::room::admin::UNCHANGED;
 use muster_proto::room::affiliations;
-use muster_proto::stanza::IqType;
+use muster_proto::room::declaration::offered_field;
+use muster_proto::stanza::{IqType, Stanza};
 use muster_proto::xml::{Build, el};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
@@ -124,9 +126,9 @@ pub(super) struct AffiliationEntry {
     /// The registered nickname, which no other user can take. Without one, a member writes
     /// under the user name, or under a neutral nickname in an anonymous room.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) nick: Option<String>,
+    nick: Option<String>,
     /// The room stores the reason, and shows it to its occupants.
-    pub(super) reason: Option<String>,
+    reason: Option<String>,
 }
 
 impl AffiliationEntry {
@@ -139,6 +141,23 @@ impl AffiliationEntry {
             ))
         })
     }
+
+    /// The item that gives this affiliation to its parsed user.
+    pub(super) fn item(&self, user: &BareJid) -> Element {
+        el("item", ns::MUC_ADMIN)
+            .with("jid", user.as_str())
+            .with("affiliation", name(self.affiliation))
+            .with_some("nick", self.nick.as_deref())
+            .children_of(self.reason.as_deref().map(reason_element))
+    }
+}
+
+/// The effect of setting an affiliation.
+#[derive(Serialize, ToSchema)]
+pub(super) struct AffiliationOutcome {
+    /// Whether the affiliation, the nickname or the reason has changed. A membership that a user has
+    /// granted changes too, because it becomes one of the API.
+    changed: bool,
 }
 
 /// The filter of a list of affiliations.
@@ -177,7 +196,7 @@ pub(super) fn name(rank: impl Serialize) -> String {
 }
 
 /// The fields that an owner can change.
-pub(super) async fn fields(shared: &Shared, room: &BareJid) -> Result<Vec<Field>, ApiError> {
+async fn fields(shared: &Shared, room: &BareJid) -> Result<Vec<Field>, ApiError> {
     let answer = request(shared, IqType::Get, room, &el("query", ns::MUC_OWNER)).await?;
     let form = answer
         .child("query", ns::MUC_OWNER)
@@ -217,41 +236,6 @@ pub(super) async fn configuration(
     }))
 }
 
-/// A room ignores unknown fields and some impossible values, for the sake of old clients.
-/// The API refuses them.
-pub(super) fn submitted(
-    offered: &[Field],
-    name: &str,
-    values: &[String],
-) -> Result<Field, ApiError> {
-    let refuse = |why: &str| {
-        ApiError::bad_request(format!(
-            "{name:?} {why}; see `muster room settings`, or GET on this path"
-        ))
-    };
-    let field = offered
-        .iter()
-        .find(|field| field.var == name)
-        .ok_or_else(|| refuse("is not a field"))?;
-    let is_list = matches!(
-        field.kind,
-        Some(FieldKind::JidMulti | FieldKind::ListMulti | FieldKind::TextMulti)
-    );
-    if !is_list && values.len() != 1 {
-        return Err(refuse("takes exactly one value"));
-    }
-    let is_offered = |value: &String| field.options.iter().any(|(option, _)| option == value);
-    if !field.options.is_empty() && !values.iter().all(is_offered) {
-        return Err(refuse("does not offer this value"));
-    }
-    Ok(Field {
-        label: None,
-        values: values.to_vec(),
-        options: vec![],
-        ..field.clone()
-    })
-}
-
 pub(super) async fn configure(
     caller: ReqData<Caller>,
     shared: Data<Shared>,
@@ -262,13 +246,18 @@ pub(super) async fn configure(
     let offered = fields(&shared, &room).await?;
     let mut form = Form::new(FormKind::Submit, ns::MUC_ROOMCONFIG);
     for (name, values) in &change.values {
-        let field = submitted(&offered, name, values)?;
+        let field = offered_field(&offered, name, values).map_err(ApiError::bad_request)?;
         if field.kind == Some(FieldKind::JidMulti) {
             for user in values.iter().filter_map(|user| BareJid::new(user).ok()) {
                 caller.record(user);
             }
         }
-        form.fields.push(field);
+        form.fields.push(Field {
+            label: None,
+            values: values.clone(),
+            options: vec![],
+            ..field.clone()
+        });
     }
 
     let is_kept = |field: &Field| field.var == PERSISTENT && field.values == ["1"];
@@ -287,14 +276,9 @@ pub(super) async fn configure(
             .collect::<Vec<_>>()
             .join(" "),
     );
-    submit(&shared, &room, &form).await?;
-    Ok(Json(Done {}))
-}
-
-/// Submits a configuration form.
-pub(super) async fn submit(shared: &Shared, room: &BareJid, form: &Form) -> Result<(), ApiError> {
     let query = el("query", ns::MUC_OWNER).child(form.to_element());
-    request(shared, IqType::Set, room, &query).await.map(drop)
+    request(&shared, IqType::Set, &room, &query).await?;
+    Ok(Json(Done {}))
 }
 
 pub(super) async fn affiliations(
@@ -370,30 +354,15 @@ pub(super) async fn set_affiliation(
     shared: Data<Shared>,
     PathAddress(jid): PathAddress,
     entry: Json<AffiliationEntry>,
-) -> ApiResult {
+) -> ApiResult<AffiliationOutcome> {
     let room = room(&shared, &jid)?;
     let user = entry.user()?;
     caller.record(user.clone());
     caller.record_change(format!("affiliation {}", name(entry.affiliation)));
 
-    let nick = entry.nick.as_deref();
-    let item = affiliation_item(&user, entry.affiliation, nick, entry.reason.as_deref());
-    administer(&shared, &room, [item]).await?;
-    Ok(Json(Done {}))
-}
-
-/// The item that sets the affiliation of a user.
-pub(super) fn affiliation_item(
-    user: &BareJid,
-    affiliation: Affiliation,
-    nick: Option<&str>,
-    reason: Option<&str>,
-) -> Element {
-    el("item", ns::MUC_ADMIN)
-        .with("jid", user.as_str())
-        .with("affiliation", name(affiliation))
-        .with_some("nick", nick)
-        .children_of(reason.map(reason_element))
+    let answer = administer(&shared, &room, entry.item(&user)).await?;
+    let changed = answer.child(UNCHANGED, ns::INSPECTION).is_none();
+    Ok(Json(AffiliationOutcome { changed }))
 }
 
 fn reason_element(reason: &str) -> Element {
@@ -421,16 +390,12 @@ pub(super) async fn set_role(
         .with("nick", change.nick.as_str())
         .with("role", role)
         .children_of(change.reason.as_deref().map(reason_element));
-    administer(&shared, &room, [item]).await?;
+    administer(&shared, &room, item).await?;
     Ok(Json(Done {}))
 }
 
-/// Sends changes of roles or affiliations. The room makes all of them or none.
-pub(super) async fn administer(
-    shared: &Shared,
-    room: &BareJid,
-    items: impl IntoIterator<Item = Element>,
-) -> Result<(), ApiError> {
-    let query = el("query", ns::MUC_ADMIN).children_of(items);
-    request(shared, IqType::Set, room, &query).await.map(drop)
+/// Sends the change of a role or an affiliation.
+async fn administer(shared: &Shared, room: &BareJid, item: Element) -> Result<Stanza, ApiError> {
+    let query = el("query", ns::MUC_ADMIN).child(item);
+    request(shared, IqType::Set, room, &query).await
 }

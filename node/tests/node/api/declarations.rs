@@ -224,8 +224,10 @@ fn an_impossible_declaration_of_a_room_is_refused() {
 
     let twice = [entry(NURSE, "member"), entry("Nurse", "admin")];
     refuses(json!({ "affiliations": twice }), 400, "twice");
-    let namesakes = [named(JULIET, "Nan"), named(NURSE, "NAN")];
-    refuses(json!({ "affiliations": namesakes }), 400, "same nickname");
+    for look_alike in ["NAN", "N\u{430}n"] {
+        let namesakes = [named(JULIET, "Nan"), named(NURSE, look_alike)];
+        refuses(json!({ "affiliations": namesakes }), 400, "same nickname");
+    }
     for values in [json!(["yes"]), json!([""]), json!([]), json!(["1", "0"])] {
         refuses(
             json!({ "values": { MEMBERS_ONLY: values } }),
@@ -233,11 +235,8 @@ fn an_impossible_declaration_of_a_room_is_refused() {
             "exactly one",
         );
     }
-    refuses(
-        json!({ "values": { SECRET: ["word"] } }),
-        400,
-        "membersonly",
-    );
+    let without_password = json!({ "muc#roomconfig_passwordprotectedroom": ["1"] });
+    refuses(json!({ "values": without_password }), 400, "needs one");
     refuses(json!({ "remove_others": true }), 400, "remove_others");
     refuses(
         json!({ "values": { "muc#roomconfig_persistentroom": ["0"] } }),
@@ -249,15 +248,12 @@ fn an_impossible_declaration_of_a_room_is_refused() {
         400,
         "affiliations",
     );
-    api.is_refused(&format!("GET /rooms/{HALL}"), 404, "");
-
-    // Only the new room knows its fields. It is closed although the request has failed.
     refuses(
         json!({ "values": { MEMBERS_ONLY: ["1"], "colour": ["red"] } }),
         400,
         "not a field",
     );
-    assert_eq!(get(&api, &format!("/rooms/{HALL}"))["members_only"], true);
+    api.is_refused(&format!("GET /rooms/{HALL}"), 404, "");
 
     put_room(&api, json!({ "affiliations": [entry(JULIET, "owner")] }));
     let ownerless = json!({ "affiliations": [entry(NURSE, "member")], "remove_others": true });
@@ -266,23 +262,77 @@ fn an_impossible_declaration_of_a_room_is_refused() {
 }
 
 #[test]
-fn a_new_room_is_closed_until_it_has_its_password_or_its_reach() {
-    let api = start("");
-    for (local, field, value) in [
-        ("vault", SECRET, "word"),
-        ("attic", "muc#roomconfig_reach", "domain"),
+fn a_refused_declaration_changes_nothing_and_an_accepted_one_is_stored() {
+    let mut api = start("[limits]\nroom_affiliations_max = 3\n");
+    let state = |api: &Api| {
+        ["configuration", "affiliations"].map(|part| get(api, &format!("/rooms/{HALL}/{part}")))
+    };
+    let owner = json!({ "jid": JULIET, "affiliation": "owner", "nick": "Jule" });
+    let declared = |name: &str, members: &[Value]| {
+        let all = [std::slice::from_ref(&owner), members].concat();
+        let values = json!({ NAME: [name], SECRET: [name], MEMBERS_ONLY: ["1"] });
+        json!({ "values": values, "affiliations": all, "remove_others": true })
+    };
+    put_room(&api, declared("Hall", &[named(NURSE, "Nan")]));
+    let before = state(&api);
+
+    // Each request would also remove the nurse and rename the room.
+    let crowd = ["a", "b", "c"].map(|name| entry(&format!("{name}@capulet.lit"), "member"));
+    let former_nick = [entry(JULIET, "owner"), named(ROMEO, "Jul\u{435}")];
+    for (body, status, text) in [
+        (declared("Inn", &crowd), 409, "full"),
+        (
+            declared("Inn", &[named(ROMEO, &"x".repeat(2_000))]),
+            400,
+            "",
+        ),
+        (declared(&"x".repeat(5_000), &[]), 400, "longer"),
+        (
+            json!({ "values": { NAME: ["Inn"] }, "affiliations": former_nick, "remove_others": true }),
+            409,
+            ROMEO,
+        ),
     ] {
-        let path = format!("/rooms/{local}@conference.capulet.lit");
-        let declared = json!({ "values": { field: [value], MEMBERS_ONLY: ["0"] } });
-        let mut mistyped = declared.clone();
-        mistyped["values"]["colour"] = json!(["red"]);
+        api.is_refused(&format!("PUT /rooms/{HALL} {body}"), status, text);
+        assert_eq!(state(&api), before);
+    }
 
-        api.is_refused(&format!("PUT {path} {mistyped}"), 400, "not a field");
-        assert_eq!(get(&api, &path)["members_only"], true);
+    // The invitation of the new member writes the room too.
+    let accepted = declared("Inn", &[named(ROMEO, "Nan")]);
+    assert_eq!(
+        put_room(&api, accepted.clone())["fields"],
+        json!([NAME, SECRET])
+    );
+    let after = state(&api);
+    api.restart();
+    assert_eq!(state(&api), after);
+    assert_eq!(put_room(&api, accepted)["changed"], false);
+}
 
-        let answer = api.does("PUT", "/rooms/{jid}", &path, declared);
-        assert!(answer["fields"].as_array().unwrap().contains(&json!(field)));
-        assert_eq!(get(&api, &path)["members_only"], false);
+#[test]
+fn one_request_declares_thousands_of_members() {
+    let api = start("");
+    for count in [200, 2_000] {
+        let member = |number| {
+            named(
+                &format!("user{number}@capulet.lit"),
+                &format!("User {number}"),
+            )
+        };
+        let path = format!("/rooms/room{count}@conference.capulet.lit");
+
+        // The second request repeats the first, and the third replaces all members.
+        for (first, changes) in [(0, count), (0, 0), (count, 2 * count)] {
+            let members = Vec::from_iter((first..first + count).map(member));
+            let body = json!({ "affiliations": members, "remove_others": true });
+            let began = std::time::Instant::now();
+            let answer = api.send(&api.operator(), &format!("PUT {path} {body}")).1;
+            println!("{count} members, {changes} changes: {:?}", began.elapsed());
+
+            let changed = answer["affiliations"].as_array().map(Vec::len);
+            assert_eq!(changed, Some(changes), "{}", answer["error"]);
+            assert_eq!(get(&api, &path)["members"], count);
+        }
     }
 }
 
@@ -358,19 +408,22 @@ fn a_new_member_takes_the_nickname_and_the_place_of_a_removed_one() {
 }
 
 #[test]
-fn setting_one_affiliation_has_an_empty_answer() {
+fn setting_one_affiliation_says_whether_it_has_changed() {
     let api = start("");
     put_room(&api, json!({}));
     let path = format!("/rooms/{HALL}/affiliations");
 
-    let answer = api.does(
-        "POST",
-        "/rooms/{jid}/affiliations",
-        &path,
-        named(NURSE, "Nan"),
-    );
-    assert_eq!(answer, json!({}));
-    assert_eq!(get(&api, &path)["affiliations"][0]["nick"], "Nan");
+    for (body, changed) in [
+        (entry(NURSE, "none"), false),
+        (named(NURSE, "Nan"), true),
+        (named(NURSE, "Nan"), false),
+        (entry(NURSE, "member"), false),
+        (named(NURSE, "Angelica"), true),
+        (entry(NURSE, "outcast"), true),
+    ] {
+        let answer = api.does("POST", "/rooms/{jid}/affiliations", &path, body.clone());
+        assert_eq!(answer, json!({ "changed": changed }), "{body}");
+    }
 }
 
 #[test]
@@ -399,6 +452,22 @@ fn a_declaration_runs_at_the_home_or_at_the_chosen_site() {
         400,
         "not a query parameter",
     );
+
+    // The other site checks the password, with the scope that the token has here.
+    let check = format!("POST /accounts/{ROMEO}/password-check {password}");
+    let token = json!({ "name": "form", "scopes": ["logins"] });
+    let token = verona.does("POST", "/tokens", "/tokens", token);
+    let bearer = format!("Bearer {}", token["secret"].as_str().unwrap());
+    let verdict = verona.send(&vec![("authorization", bearer)], &check).1;
+    assert_eq!(verdict["accepted"], true, "{verdict}");
+
+    let members = (0..2_000).map(|number| entry(&format!("user{number}@capulet.lit"), "member"));
+    let large = json!({ "site": "mantua", "affiliations": Vec::from_iter(members) });
+    let large = succeeds(
+        &verona,
+        format!("PUT /rooms/large@conference.capulet.lit {large}"),
+    );
+    assert_eq!(large["affiliations"].as_array().unwrap().len(), 2_000);
 
     let room = json!({ "affiliations": [entry(ROMEO, "member")] });
     succeeds(&verona, format!("PUT /rooms/{HALL} {room}"));

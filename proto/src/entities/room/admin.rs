@@ -23,7 +23,7 @@ use super::budget::changed_by;
 use super::errors::{malformed, no_occupant};
 use super::occupants::Occupant;
 use super::pending_broadcasts::OccupantUpdate;
-use super::permissions::{fits_lists, keeps_an_owner};
+use super::permissions::{fits_lists, has_distinct_nicks, keeps_an_owner};
 use super::versions::CHANGES_MAX;
 use super::{Change, Room};
 use crate::entities::machine::{Env, Machine, Step};
@@ -38,6 +38,9 @@ const ROLE_ITEMS_MAX: usize = 5_000;
 /// The maximum length of a reason, in bytes. The room stores reasons and sends
 /// them to all occupants.
 pub const REASON_BYTES_MAX: usize = 2_048;
+
+/// The element in the answer to the administration API that says that its request changed nothing.
+pub const UNCHANGED: &str = "unchanged";
 
 /// An `<item/>` of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -69,6 +72,17 @@ struct Changer<'a> {
 }
 
 impl Item {
+    /// The item that removes the entry of a user.
+    pub(super) fn removal(user: &BareJid) -> Self {
+        Self::Affiliation {
+            user: user.clone(),
+            affiliation: Affiliation::None,
+            nick: None,
+            reason: None,
+            self_registered: false,
+        }
+    }
+
     /// The nickname or the address that the item names.
     fn target(&self) -> (Option<&str>, Option<&BareJid>) {
         match self {
@@ -93,8 +107,25 @@ impl Item {
         }
     }
 
+    /// Whether the lists already have the entry that the item sets.
+    pub(super) fn is_fulfilled(
+        &self,
+        affiliations: &AffiliationLists,
+        iq: &Stanza,
+        env: &Env<'_>,
+    ) -> bool {
+        self.user().is_some_and(|user| {
+            affiliations.get(user) == self.entry(affiliations, iq, env).as_ref()
+        })
+    }
+
     /// The entry of a user after this item; `None` removes the entry.
-    fn entry(&self, affiliations: &AffiliationLists, iq: &Stanza, env: &Env<'_>) -> Option<Entry> {
+    pub(super) fn entry(
+        &self,
+        affiliations: &AffiliationLists,
+        iq: &Stanza,
+        env: &Env<'_>,
+    ) -> Option<Entry> {
         let Item::Affiliation {
             user,
             affiliation,
@@ -260,6 +291,7 @@ impl Room {
             items
                 .iter()
                 .try_for_each(|item| self.check_permission(item, &iq, user, step))?;
+            has_distinct_nicks(&items)?;
             keeps_an_owner(&self.affiliations, &items)?;
             fits_lists(&self.affiliations, &items, step)?;
             // The rate limit applies to the broadcasts that the items cause.
@@ -319,7 +351,7 @@ impl Room {
         }
     }
 
-    fn read_item(&self, item: &Element) -> Result<Item, StanzaError> {
+    pub(super) fn read_item(&self, item: &Element) -> Result<Item, StanzaError> {
         let reason = item
             .get_child("reason", ns::MUC_ADMIN)
             .map(Element::text)
@@ -390,6 +422,33 @@ impl Room {
     /// Applies permitted and stored items. Removed occupants are told first, then the sender, then
     /// all others (§8.2).
     pub(super) fn apply_items(&mut self, items: Vec<Item>, iq: &Stanza, step: &mut Step<'_, Self>) {
+        let is_fulfilled = |item: &Item| item.is_fulfilled(&self.affiliations, iq, step);
+        // A configuration form also ends here, and can change more than its items.
+        let is_unchanged = step.options.is_node_request(iq)
+            && iq
+                .payload
+                .as_ref()
+                .is_some_and(|it| *it.ns == *ns::MUC_ADMIN)
+            && items.iter().all(is_fulfilled);
+        let answer = is_unchanged.then(|| el(UNCHANGED, ns::INSPECTION));
+        let updates = self.change_lists(items, iq, step);
+
+        step.route(iq.result(answer.as_ref()));
+        // `announce` tells the other occupants. It spreads many changes over several steps.
+        self.announce(updates, step);
+        self.follow_subscribers(step);
+        // Ends only a temporary or still locked room whose last occupant was removed.
+        self.destroy_if_empty(step);
+    }
+
+    /// Applies stored items, and tells the occupants whom they concern. The caller passes the
+    /// result to `announce`.
+    pub(super) fn change_lists(
+        &mut self,
+        items: Vec<Item>,
+        iq: &Stanza,
+        step: &mut Step<'_, Self>,
+    ) -> Vec<OccupantUpdate> {
         let actor = self.sender(iq).map(|sender| sender.nick().to_owned());
         let by = changer(iq, step);
         let mut updates = Vec::new();
@@ -444,13 +503,7 @@ impl Room {
         if bans_domains {
             self.remove_outcasts(actor.as_ref(), &mut updates, step);
         }
-
-        step.route(iq.result(None));
-        // `announce` tells the other occupants. It spreads many changes over several steps.
-        self.announce(updates, step);
-        self.follow_subscribers(step);
-        // Ends only a temporary or still locked room whose last occupant was removed.
-        self.destroy_if_empty(step);
+        updates
     }
 
     /// The writes that store the new affiliations.

@@ -28,6 +28,7 @@ mod broadcast;
 mod budget;
 pub mod config;
 mod creation;
+pub mod declaration;
 mod delayed_presence;
 mod disco;
 mod erasure;
@@ -604,6 +605,12 @@ impl Room {
             } else {
                 self.with_domain_quota(iq, step, Self::create_by_admin)
             };
+        }
+
+        if (kind, payload) == (IqType::Set, Some((ns::INSPECTION, declaration::REQUEST)))
+            && step.options.is_host_address(from)
+        {
+            return self.declare(iq, step);
         }
 
         if (kind, payload) == (IqType::Set, Some((ns::MUCSUB, "subscribe"))) {

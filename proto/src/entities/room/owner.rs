@@ -58,13 +58,8 @@ impl Room {
                     .map(ToString::to_string),
             )
         };
-        // `offered_config` shows a locked room as persistent if it would become so by default.
-        let mut form = self
-            .offered_config(step)
-            .form(self.history_choice(), &step.options.limits);
-        form.fields.push(self.reach_field());
-        form.fields.extend(self.setting_fields(step));
-        let form = form
+        let form = self
+            .config_form(step)
             .field(people(
                 ADMINS,
                 "Administrators of the room",
@@ -73,6 +68,17 @@ impl Room {
             .field(people(OWNERS, "Owners of the room", Affiliation::Owner));
 
         step.route(iq.result(Some(&el("query", ns::MUC_OWNER).child(form.to_element()))));
+    }
+
+    /// The configuration form without its lists of users.
+    pub(super) fn config_form(&self, env: &Env<'_>) -> Form {
+        // `offered_config` shows a locked room as persistent if it would become so by default.
+        let mut form = self
+            .offered_config(env)
+            .form(self.history_choice(), &env.options.limits);
+        form.fields.push(self.reach_field());
+        form.fields.extend(self.setting_fields(env));
+        form
     }
 
     /// Handles a submitted configuration or a request to destroy the room.
@@ -131,13 +137,7 @@ impl Room {
             .and_then(|mut config| {
                 let settings = self.changed_settings(form, &mut config, step.features)?;
                 let items = affiliation_changes(&self.affiliations, form, step)?;
-                let affected = affected(&self.occupants, &self.config, &config);
-                let remain = affected
-                    .iter()
-                    .filter(|(_, role)| *role != Role::None)
-                    .count();
-                // The room's rate limit pays for each change that is broadcast. Removals are free.
-                self.charge_changes(remain + changed_by(&self.occupants, &items), user, step)?;
+                self.charge_configuration(&config, &items, user, step)?;
                 Ok((config, settings, items))
             });
 
@@ -166,6 +166,23 @@ impl Room {
         }
     }
 
+    /// The room's rate limit pays for each change that is broadcast. Removals are free.
+    pub(super) fn charge_configuration(
+        &mut self,
+        config: &Config,
+        items: &[Item],
+        user: &Requester,
+        step: &mut Step<'_, Self>,
+    ) -> Result<(), StanzaError> {
+        let affected = affected(&self.occupants, &self.config, config);
+        let remain = affected.iter().filter(|(_, role)| *role != Role::None);
+        self.charge_changes(
+            remain.count() + changed_by(&self.occupants, items),
+            user,
+            step,
+        )
+    }
+
     /// Writes a checked configuration and its changes of affiliation, and applies them when
     /// the store has them.
     fn change_config(
@@ -182,13 +199,7 @@ impl Room {
         let mut writes = self.config_writes(&config, step);
         if config.persistent {
             writes.extend(self.affiliation_writes(&items, &iq, step));
-            if let Some(settings) = &settings {
-                let json = self
-                    .features
-                    .json_after(&FeatureChange::new::<Settings>(settings));
-                writes.push(self.feature_write(Settings::NAME, json));
-                writes.push(self.listing_with(&config, settings.reach()));
-            }
+            writes.extend(self.settings_writes(&config, settings.as_ref()));
         }
 
         self.store_then(writes, iq, step, move |room, iq, step| {
@@ -198,9 +209,28 @@ impl Room {
         });
     }
 
+    /// The writes for new settings of a persistent room. They must follow its other writes.
+    pub(super) fn settings_writes(
+        &self,
+        config: &Config,
+        settings: Option<&Settings>,
+    ) -> Vec<Write> {
+        let Some(settings) = settings else {
+            return vec![];
+        };
+
+        let json = self
+            .features
+            .json_after(&FeatureChange::new::<Settings>(settings));
+        vec![
+            self.feature_write(Settings::NAME, json),
+            self.listing_with(config, settings.reach()),
+        ]
+    }
+
     /// The writes for a new configuration. A room that becomes persistent is stored whole, and one
     /// that becomes temporary is removed from the store.
-    fn config_writes(&self, new: &Config, env: &Env<'_>) -> Vec<Write> {
+    pub(super) fn config_writes(&self, new: &Config, env: &Env<'_>) -> Vec<Write> {
         match (self.config.persistent, new.persistent) {
             (false, true) => self.writes_for_whole_room(new),
             (true, true) => vec![self.document(new), self.listing(new)],

@@ -3,7 +3,7 @@
 //! `administer` checks all items of a request here before it applies any. `affiliation` treats an
 //! administrator of the service as a room owner, and `own_affiliation` does not.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
 
 use jid::BareJid;
 
@@ -132,14 +132,8 @@ impl Room {
         //
         // They may lower their own affiliation, for example to leave the list of owners. They still
         // act as owners whenever they log in with a credential that has administrative rights.
-        //
-        // The address of another hosted domain stands for its users, whom an owner can ban.
-        let service = self.address.domain().as_str();
-        let domain_of = |host: &str| Some(env.options.domains.find(host)?.0.name.clone());
-        let is_own_host = env.options.is_host_address(target)
-            && domain_of(target.domain().as_str()) == domain_of(service);
-        let owns_all = is_own_host || env.options.is_administrator(target, service);
-        if owns_all && new < Affiliation::Owner && *target != user.account {
+        if self.is_owned_by_role(target, env) && new < Affiliation::Owner && *target != user.account
+        {
             return Err(
                 Condition::NotAllowed.text("This user administers the server and owns every room.")
             );
@@ -147,6 +141,38 @@ impl Room {
 
         Ok(())
     }
+
+    /// Whether an address owns the room whatever its lists say. The address of another hosted domain
+    /// stands for its users, whom an owner can ban.
+    pub(super) fn is_owned_by_role(&self, user: &BareJid, env: &Env<'_>) -> bool {
+        let service = self.address.domain().as_str();
+        let domain_of = |host: &str| Some(env.options.domains.find(host)?.0.name.clone());
+        let is_own_host = env.options.is_host_address(user)
+            && domain_of(user.domain().as_str()) == domain_of(service);
+        is_own_host || env.options.is_administrator(user, service)
+    }
+}
+
+/// Checks that the items reserve no two nicknames that look the same. [`Room::check_permission`]
+/// compares a nickname only with those that the room has already.
+pub(super) fn has_distinct_nicks(items: &[Item]) -> Result<(), StanzaError> {
+    let mut holders = HashMap::new();
+    for item in items {
+        if let Item::Affiliation {
+            user,
+            affiliation,
+            nick: Some(nick),
+            ..
+        } = item
+            && *affiliation >= Affiliation::Member
+            && !nick.is_empty()
+            && let Some(other) = holders.insert(comparable(nick), user)
+        {
+            let text = format!("The request gives {other} and {user} the same nickname.");
+            return Err(Condition::NotAcceptable.text(text));
+        }
+    }
+    Ok(())
 }
 
 /// A room keeps at least one owner (§10.4).

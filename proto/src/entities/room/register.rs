@@ -183,14 +183,7 @@ pub(super) fn revocations(
         .self_registered()
         .filter(|user| new.is_restricted() && !granted.contains(user));
 
-    let item = |user: &BareJid| Item::Affiliation {
-        user: user.clone(),
-        affiliation: Affiliation::None,
-        nick: None,
-        reason: None,
-        self_registered: false,
-    };
-    revoked.map(item).collect()
+    revoked.map(Item::removal).collect()
 }
 
 fn not_a_member() -> StanzaError {

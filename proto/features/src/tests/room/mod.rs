@@ -6,6 +6,7 @@ mod archiving;
 mod asking;
 mod budget;
 mod configuring;
+mod declaring;
 mod entering;
 mod hidden;
 mod inviting;
