@@ -204,13 +204,12 @@ impl AccountProviders {
         share: ShareKey,
     ) -> Result<(Option<Credentials>, bool), StoreError> {
         let found = self.scram_keys(address).await?;
-        // The provider checks the password if the account has no keys. Otherwise this node
-        // compares it with the keys. An unknown account takes the usual path of its domain, so
+        // Another provider than the store checks the password if the account has no keys. Otherwise
+        // this node compares it. An unknown account takes the usual path of its domain, so
         // timing reveals nothing.
-        let is_right = if self
-            .capabilities(address.domain().as_str())
-            .verifies(found.as_ref())
-        {
+        let domain = address.domain().as_str();
+        let has_own_check = !self.provider_of(domain).is_stored();
+        let is_right = if has_own_check && self.capabilities(domain).verifies(found.as_ref()) {
             self.verify_password(address, password, share).await?
         } else {
             key_derivation::is_password(password, found.clone(), iterations, share).await?

@@ -13,16 +13,17 @@
 //! tokens it must leave in them.
 //!
 //! A *device* is one address together with one secret. A [branch](muster_proto::site::trust) can
-//! relay logins and names their addresses itself. Familiar addresses are also stored, so that all
-//! nodes know them. A new login key invalidates them, in the store and in memory.
+//! relay logins and names their addresses itself, and so does a program that checks passwords.
+//! Familiar addresses are also stored, so that all nodes know them. A new login key invalidates
+//! them, in the store and in memory.
 
 use std::collections::{HashMap, VecDeque};
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::Duration;
 
 use jid::BareJid;
-use muster_cluster::clock;
+use muster_cluster::{clock, hash64};
 use muster_proto::secret::LiveSecret;
 use muster_proto::site::SiteId;
 use muster_proto::token_bucket::{Rate, TokenBucket};
@@ -43,17 +44,25 @@ const FAILURES_KEPT_FOR: Duration = Duration::from_secs(3_600);
 const FAILURES_FOR_HALF: u64 = 8;
 /// The number of counters, of familiar addresses in memory, and of those that wait for the store.
 const ENTRIES_MAX: usize = 100_000;
-/// All clients of a branch together can fail as often as this number of addresses.
-const ADDRESSES_PER_BRANCH: u64 = 50;
+/// All clients of a [`Relay`] together can fail as often as this number of addresses.
+const ADDRESSES_PER_RELAY: u64 = 50;
 /// A further login from a familiar address renews its stored record after this time.
 const RENEW_AFTER: Duration = Duration::from_secs(24 * 3_600);
 
-/// The origin of a login. A branch can invent addresses, so the addresses that it names have
-/// counters of their own.
+/// The origin of a login. A branch or a program can invent addresses, so the addresses that it
+/// names have counters of their own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct LoginSource {
     address: IpAddr,
-    branch: Option<SiteId>,
+    relay: Option<Relay>,
+}
+
+/// A party that passes on the attempts of its own clients.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+enum Relay {
+    Branch(SiteId),
+    /// A caller of the API, by the hash of its name.
+    Program(u64),
 }
 
 impl LoginSource {
@@ -61,8 +70,24 @@ impl LoginSource {
     pub fn new(address: IpAddr, site: Option<SiteId>) -> Self {
         Self {
             address: network(address),
-            branch: site.filter(|site| *site != SiteId::PRIMARY),
+            relay: site
+                .filter(|site| *site != SiteId::PRIMARY)
+                .map(Relay::Branch),
         }
+    }
+
+    /// A client of the program with this name, which may know the client's address. No account logs
+    /// in from such a source, so it is never familiar.
+    pub fn of_program(name: &str, address: Option<IpAddr>) -> Self {
+        Self {
+            address: address.map_or(Ipv4Addr::UNSPECIFIED.into(), network),
+            relay: Some(Relay::Program(hash64(name.as_bytes()))),
+        }
+    }
+
+    /// Whether this stands for all clients of a program whose addresses are unknown.
+    fn lacks_address(self) -> bool {
+        matches!(self.relay, Some(Relay::Program(_))) && self.address.is_unspecified()
     }
 }
 
@@ -74,8 +99,9 @@ impl From<IpAddr> for LoginSource {
 
 impl std::fmt::Display for LoginSource {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self.branch {
-            Some(branch) => write!(out, "{} at site {}", self.address, branch.0),
+        match self.relay {
+            Some(Relay::Branch(site)) => write!(out, "{} at site {}", self.address, site.0),
+            Some(Relay::Program(name)) => write!(out, "{} at program {name}", self.address),
             None => self.address.fmt(out),
         }
     }
@@ -114,8 +140,8 @@ enum Key {
     OpaqueTokens(LoginSource),
     /// The same for the secrets of components, and for secrets without an account.
     OtherSecrets(LoginSource),
-    /// The attempts through a branch from unfamiliar addresses.
-    Branch(SiteId),
+    /// The attempts through a relay from unfamiliar addresses.
+    Relay(Relay),
     /// The attempts for an account from unfamiliar addresses.
     Account(BareJid),
 }
@@ -165,7 +191,7 @@ impl Key {
     fn limit(&self) -> AddressLimit {
         match self {
             Self::Device(..) => AddressLimit::FailuresPerAccountMax,
-            Self::Address(_) | Self::OpaqueTokens(_) | Self::OtherSecrets(_) | Self::Branch(_) => {
+            Self::Address(_) | Self::OpaqueTokens(_) | Self::OtherSecrets(_) | Self::Relay(_) => {
                 AddressLimit::FailuresPerAddressMax
             }
             Self::Account(_) => AddressLimit::FailuresFromNewAddressesMax,
@@ -249,7 +275,7 @@ impl FailedLogins {
 
             // This wait ignores the tokens that running attempts have reserved. Without a wait,
             // only those reservations can block the attempt. With one, a device without
-            // failures is merely delayed by the counters of its address or branch. Any other
+            // failures is merely delayed by the counters of its address or relay. Any other
             // wait refuses the attempt.
             let wait = counter.tokens.wait_time(needed, rate, now);
             if wait.is_zero() {
@@ -283,7 +309,7 @@ impl FailedLogins {
     /// The rate at which a counter allows failures.
     fn rate(&self, key: &Key, source: LoginSource) -> Rate {
         let tokens = match key {
-            Key::Branch(_) => self.limits.failures_per_address_max() * ADDRESSES_PER_BRANCH,
+            Key::Relay(_) => self.limits.failures_per_address_max() * ADDRESSES_PER_RELAY,
             _ => self.limits.value(key.limit(), source.address),
         };
         Rate {
@@ -379,7 +405,7 @@ impl FailedLogins {
                 | Key::OpaqueTokens(source)
                 | Key::OtherSecrets(source) => source.address == address,
                 Key::Account(account) => has_refused(account),
-                Key::Branch(_) => false,
+                Key::Relay(_) => false,
             };
             if is_released {
                 *counter = Counter {
@@ -433,6 +459,10 @@ impl State {
                     Key::Account(domain.clone()),
                 ]
             }
+            // With one counter for all these clients, a few strangers could block all others.
+            Secret::Password(account) if source.lacks_address() => {
+                vec![device, Key::Account(account.clone())]
+            }
             Secret::Password(account) => {
                 vec![device, Key::Address(source), Key::Account(account.clone())]
             }
@@ -440,7 +470,7 @@ impl State {
             Secret::Unnamed => vec![Key::OtherSecrets(source)],
         };
 
-        keys.extend(source.branch.map(Key::Branch));
+        keys.extend(source.relay.map(Key::Relay));
         keys
     }
 
@@ -679,6 +709,39 @@ mod tests {
                 .count(),
             20
         );
+    }
+
+    #[test]
+    fn the_clients_of_a_program_have_their_own_counters_and_a_common_limit() {
+        let logins = logins();
+        let tested = |source: LoginSource, count| {
+            let names = (0..count).map(|number| format!("n{number}"));
+            names.filter(|name| guess(&logins, source, name)).count()
+        };
+
+        assert_eq!(tested(LoginSource::of_program("shop", Some(HOME)), 100), 60);
+        assert_eq!(tested(HOME.into(), 1), 1);
+        assert_eq!(tested(LoginSource::of_program("shop", None), 1_000), 1_000);
+
+        let source =
+            |number: u32| LoginSource::of_program("shop", Some(number.to_be_bytes().into()));
+        let is_refused = |number: u32| !guess(&logins, source(number), &format!("m{number}"));
+        assert!((1..100_000).any(is_refused));
+        assert_eq!(tested(LoginSource::of_program("forum", None), 1), 1);
+    }
+
+    #[test]
+    fn a_program_shares_the_limit_of_an_account_and_spares_its_familiar_address() {
+        let logins = logins();
+        logins.note_login(HOME.into(), &account("juliet"));
+        let source = |host| LoginSource::of_program("shop", Some([192, 0, 2, host].into()));
+
+        let tested = (0..100).filter(|host| guess(&logins, source(*host), "juliet"));
+        assert_eq!(tested.count(), 20);
+
+        assert!(attempt(&logins, source(9), "juliet").is_err());
+        assert!(attempt(&logins, IpAddr::from([198, 51, 100, 1]), "juliet").is_err());
+        assert!(attempt(&logins, HOME, "juliet").is_ok());
     }
 
     #[test]

@@ -14,6 +14,7 @@ use crate::overload::address_limits::{AddressLimit, LimitedAddress};
 use crate::overload::failed_logins::{Attempt, LoginSource, Secret};
 use crate::requests::{RequestError, Requests};
 use crate::router::entity_requests::{parse_response, until_safe};
+use crate::runtime::metrics::muster_logins_throttled_total;
 use crate::services::login_limits;
 
 impl System {
@@ -89,6 +90,19 @@ impl System {
         let mut attempt = login_limits::attempt(self.context(), source, secret)
             .await
             .ok()?;
+        attempt.is_failure = true;
+        Some(attempt)
+    }
+
+    /// As [`Self::login_attempt`], for a source that is never familiar. It does not wait, because
+    /// the caller would hold one of the few requests that its domain can have in progress.
+    pub fn try_login_attempt(&self, source: LoginSource, secret: &Secret) -> Option<Attempt> {
+        let logins = &self.context().overload.failed_logins;
+        let Ok(mut attempt) = logins.try_attempt(source, secret) else {
+            muster_logins_throttled_total().increment(1);
+            return None;
+        };
+
         attempt.is_failure = true;
         Some(attempt)
     }

@@ -50,7 +50,7 @@ impl From<KnownCaller> for Credential {
                 let is_named = |scope: &Scope| names.iter().any(|name| name == scope.name());
                 Self::Token {
                     name,
-                    scopes: Scope::ALL.into_iter().filter(is_named).collect(),
+                    scopes: Scope::named().filter(is_named).collect(),
                     domain,
                     id,
                 }
@@ -111,7 +111,7 @@ impl Caller {
     }
 
     /// The name without the user that the command line has claimed.
-    pub(super) fn verified_name(&self) -> &str {
+    pub fn verified_name(&self) -> &str {
         if matches!(self.credential, Credential::Token { id: None, .. }) {
             NODE_TOKEN
         } else {

@@ -43,8 +43,7 @@ impl ScopeSet {
     }
 
     fn to_vec(self) -> Vec<Scope> {
-        Scope::ALL
-            .into_iter()
+        Scope::named()
             .filter(|scope| self.contains(*scope))
             .collect()
     }

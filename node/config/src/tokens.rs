@@ -66,9 +66,9 @@ pub fn digests(file: &Path) -> Vec<String> {
 /// A name is not that of a scope.
 pub fn scopes(names: &str) -> Result<Vec<Scope>, String> {
     let scope = |name: &str| {
-        let known = Scope::ALL.into_iter().find(|scope| scope.name() == name);
+        let known = Scope::named().find(|scope| scope.name() == name);
         known.ok_or_else(|| {
-            format!("{name:?} is not a scope: read, accounts, rooms, messages, content, nodes, domains, support, or all")
+            format!("{name:?} is not a scope: read, accounts, logins, rooms, messages, content, nodes, domains, support, or all")
         })
     };
     if names == "all" {

@@ -10,7 +10,7 @@ import { age, ago, count, date, minute, plural } from "./words.js";
 const SCOPES = {
   read: "read: see everything except secrets and messages", accounts: "accounts: manage users and groups", rooms: "rooms: manage rooms",
   messages: "messages: send messages", content: "content: read messages", nodes: "nodes: drain and remove nodes",
-  domains: "domains: add, limit and suspend tenants", support: "support: see logins and send reset links",
+  domains: "domains: add, limit and suspend tenants", support: "support: see logins and send reset links", logins: "logins: check passwords",
 };
 const EVENTS = ["message", "message_sent", "room_message", "room_private_message", "joined", "left", "affiliation", "account", "group_member",
   "connected", "disconnected", "available", "unavailable", "subscription", "push_needed", "refused", "password_link"];

@@ -35,10 +35,13 @@ pub enum Scope {
     /// See the state, sessions and logins of accounts, trace their messages without text, and have
     /// a password link sent.
     Support,
+    /// Check the passwords of accounts. This is a part of [`Scope::Accounts`].
+    Logins,
 }
 
 impl Scope {
-    /// All scopes. A token that has them all is equal to an administrator of the cluster.
+    /// All scopes that are no part of another one. A token that has them all is equal to an
+    /// administrator of the cluster.
     pub const ALL: [Self; 8] = [
         Self::Read,
         Self::Accounts,
@@ -49,6 +52,11 @@ impl Scope {
         Self::Domains,
         Self::Support,
     ];
+
+    /// Each scope that a token can name.
+    pub fn named() -> impl Iterator<Item = Self> {
+        Self::ALL.into_iter().chain([Self::Logins])
+    }
 
     /// The name in the file of tokens and in the API.
     pub fn name(self) -> &'static str {
@@ -61,6 +69,7 @@ impl Scope {
             Self::Nodes => "nodes",
             Self::Domains => "domains",
             Self::Support => "support",
+            Self::Logins => "logins",
         }
     }
 

@@ -125,6 +125,47 @@ async fn the_mirror_admits_a_token_only_during_an_outage_of_its_source() {
 }
 
 #[tokio::test]
+async fn the_check_of_a_password_follows_the_source_and_changes_no_account() {
+    for kind in [Source::Ldap, Source::Http] {
+        let mut options = Options::default();
+        options.roles.admins.push(jid("prince"));
+        let (host, source) = host(kind, options);
+        let juliet = jid("juliet");
+        let is_disabled = async |name, password| {
+            let checked = host
+                .check_password(&jid(name), password, 2, DOMAIN.into())
+                .await;
+            checked.map(|it| it.disabled).map_err(|it| it.failure)
+        };
+
+        assert_eq!(is_disabled("juliet", "word").await, Ok(false));
+        assert_eq!(mirror::read(&host, &juliet).await, Ok(None));
+        assert_eq!(is_disabled("juliet", "").await, Err(Failure::NotAuthorized));
+        assert_eq!(
+            is_disabled("prince", "word").await,
+            Err(Failure::NotAuthorized)
+        );
+
+        host.log_in(&juliet, "word", 2, DOMAIN.into())
+            .await
+            .unwrap();
+        host.change(&juliet, Change::Disable(None), vec![])
+            .await
+            .unwrap();
+        assert_eq!(is_disabled("juliet", "word").await, Ok(true));
+
+        source.answer(Ok(None));
+        assert_eq!(
+            is_disabled("juliet", "word").await,
+            Err(Failure::NotAuthorized)
+        );
+        let outage = Failure::TemporaryAuthFailure;
+        source.answer(Err(outage.into()));
+        assert_eq!(is_disabled("juliet", "word").await, Err(outage));
+    }
+}
+
+#[tokio::test]
 async fn a_new_password_in_the_source_invalidates_only_earlier_logins() {
     let (host, source) = host(Source::Ldap, Options::default());
     let juliet = jid("juliet");

@@ -14,8 +14,16 @@ use muster_proto::accounts::{AccountEnvironment, AccountError, mirror};
 use muster_proto::sasl::{Credentials, External, Failure, Refusal, Source};
 
 use super::{AccountService, Process};
-use crate::account_providers::key_derivation::while_active;
+use crate::account_providers::key_derivation::{is_password, while_active};
 use crate::overload::ShareKey;
+
+/// The holder of a correct password.
+enum Holder {
+    /// An account whose provider has checked the password.
+    Account(Credentials),
+    /// The user of a source, and the stored account with that name.
+    User(External, Option<Credentials>),
+}
 
 fn name_is_taken() -> Refusal {
     Failure::NotAuthorized.because("another account has this name")
@@ -39,21 +47,64 @@ impl AccountService {
         iterations: u32,
         share: ShareKey,
     ) -> Result<Credentials, Refusal> {
-        let check = self.check_password(address, password, iterations, share);
+        let check = async {
+            match self.holder(address, password, iterations, share).await? {
+                Holder::Account(found) => Ok(found),
+                Holder::User(user, found) => {
+                    let account = self.mirrored(address, &user, found).await?;
+                    account.ok_or_else(name_is_taken)
+                }
+            }
+        };
         // `while_active` cancels the check and refuses the login if the domain
         // stops accepting logins.
         while_active(self.options(), address.domain().as_str(), check).await?
     }
 
-    /// Checks the password at each source of the account, until one accepts it. Without a source,
-    /// the provider checks it.
-    async fn check_password(
+    /// As [`Self::log_in`], but no account is created or changed. Returns the account that a login
+    /// would get.
+    ///
+    /// # Errors
+    /// As [`Self::log_in`].
+    pub async fn check_password(
         &self,
         address: &BareJid,
         password: &str,
         iterations: u32,
         share: ShareKey,
     ) -> Result<Credentials, Refusal> {
+        let check = self.holder(address, password, iterations, share);
+        let holder = while_active(self.options(), address.domain().as_str(), check).await??;
+        let (user, found) = match holder {
+            Holder::Account(found) => return Ok(found),
+            Holder::User(user, found) => (user, found),
+        };
+
+        let known = found.as_ref().and_then(|found| found.external.as_ref());
+        let is_bound = known.is_some_and(|known| known.id == user.id);
+        let is_unclaimed = known.is_some_and(External::is_unclaimed);
+        if !is_bound && self.options().is_reserved(address) {
+            return Err(Failure::NotAuthorized.because(AccountError::HasRole.to_string()));
+        }
+
+        let own = found.filter(|_| is_bound || is_unclaimed);
+        Ok(own.unwrap_or_default().mirroring(&user))
+    }
+
+    /// Checks the password at each source of the account, until one accepts it. Without a source,
+    /// the provider checks it.
+    async fn holder(
+        &self,
+        address: &BareJid,
+        password: &str,
+        iterations: u32,
+        share: ShareKey,
+    ) -> Result<Holder, Refusal> {
+        // Each refusal costs as much as the strongest keys that the domain's accounts usually have.
+        let settings = &self.options().runtime_settings;
+        let imported = settings.for_domain(address.domain().as_str()).imported.keys;
+        let iterations = imported.map_or(iterations, |keys| keys.iterations.max(iterations));
+
         let found = self.providers.scram_keys(address).await?;
         let sources = self.providers.sources_of(address, found.as_ref());
         // An empty password is never sent to a source.
@@ -63,19 +114,21 @@ impl AccountService {
                 .check_password(address, password, iterations, share)
                 .await?
             {
-                (Some(found), true) => Ok(found),
+                (Some(found), true) => Ok(Holder::Account(found)),
                 (Some(_), false) => Err(Failure::NotAuthorized.into()),
                 (None, _) => Err(Refusal::unknown_account()),
             };
         }
 
+        // An issuer of tokens refuses at once, which would show that no local account has the name.
+        if sources.iter().all(|it| it.token_verifier().is_some()) {
+            is_password(password, None, iterations, share).await?;
+        }
+
         for source in sources {
             // `None` lets the next source try. An error ends the login.
             if let Some(external) = source.authenticate(address, password, share).await? {
-                return self
-                    .mirrored(address, &external, found)
-                    .await?
-                    .ok_or_else(name_is_taken);
+                return Ok(Holder::User(external, found));
             }
         }
 

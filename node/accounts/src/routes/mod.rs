@@ -6,6 +6,7 @@ mod declarations;
 pub mod groups;
 mod invitations;
 mod link;
+mod passwords;
 mod profiles;
 mod reports;
 mod rosters;
@@ -47,6 +48,9 @@ pub static OPERATIONS: &[Operation] = operations! {
     /// Ends all sessions of an account, and erases its device passwords, login tokens, push
     /// registrations and open invitations. The password stays.
     delete "/accounts/{jid}/access" by_path(Scope::Accounts) => accounts::revoke_access;
+    /// Checks a password, and begins no session. A wrong password gets status 200, and counts as a
+    /// failed login. 429: too many logins have failed, so the password was not checked.
+    post "/accounts/{jid}/password-check" by_path(Scope::Logins).or(Scope::Accounts) => passwords::check;
     /// Creates a link at which the user chooses a new password. It works once, for 24 hours, and
     /// replaces an earlier link.
     post "/accounts/{jid}/password-link" by_path(Scope::Accounts) => accounts::password_link;

@@ -221,10 +221,7 @@ pub async fn authenticate(
     let secret = muster_actors::Secret::Password(account.clone());
     let mut counted = system.login_attempt(source, &secret).await.ok_or_else(|| {
         record(RATE_LIMITED);
-        ApiError::new(
-            StatusCode::TOO_MANY_REQUESTS,
-            "too many logins have failed: please wait a minute",
-        )
+        too_many_failures()
     })?;
     let share = ShareKey::of_network(domain, peer);
     let checked = system
@@ -239,8 +236,7 @@ pub async fn authenticate(
     {
         record(reason);
         counted.is_failure = false;
-        let text = "the password cannot be checked now, because the store or the directory is unavailable: please try again later";
-        return Err(ApiError::new(StatusCode::SERVICE_UNAVAILABLE, text));
+        return Err(unchecked());
     }
     let result = checked.and_then(|found| {
         match found
@@ -265,6 +261,19 @@ pub async fn authenticate(
     counted.is_failure = false;
     system.login_succeeded(source, account);
     Ok(credentials)
+}
+
+pub(super) fn too_many_failures() -> ApiError {
+    ApiError::new(
+        StatusCode::TOO_MANY_REQUESTS,
+        "too many logins have failed: please wait a minute",
+    )
+}
+
+pub(super) fn unchecked() -> ApiError {
+    ApiError::unavailable(
+        "the password cannot be checked now, because the store or the directory is unavailable: please try again later",
+    )
 }
 
 fn wrong_credentials() -> ApiError {

@@ -21,7 +21,7 @@ use crate::cluster_settings::{self, SettingList};
 pub(super) struct NewToken {
     /// Letters, digits, - and _. The audit log shows this name.
     name: String,
-    /// Some of `read`, `accounts`, `rooms`, `messages`, `content`, `nodes`, `domains` and
+    /// Some of `read`, `accounts`, `logins`, `rooms`, `messages`, `content`, `nodes`, `domains` and
     /// `support`, or `all`.
     scopes: Vec<String>,
     /// Limits the token to this domain and its rooms. Default: all domains.

@@ -24,6 +24,7 @@ mod link;
 mod lists;
 mod live;
 mod lockout;
+mod password_checks;
 mod password_links;
 mod push;
 mod revisions;

@@ -57,6 +57,7 @@ const CHANGES: &[&str] = &[
     r#"PUT /accounts/{jid} {"password":""}"#,
     r#"POST /accounts/link {"source":"local","accounts":[{"jid":"{jid}"}]}"#,
     "DELETE /accounts/{jid}",
+    r#"POST /accounts/{jid}/password-check {"password":"a guess"}"#,
     "POST /accounts/{jid}/password-link",
     "POST /accounts/{jid}/password-link/send",
     "DELETE /accounts/{jid}/archive",
@@ -713,12 +714,19 @@ fn the_audit_log_names_every_account() {
     ));
     for request in [
         r#"PUT /accounts/declared@capulet.lit {"password":"hidden words"}"#,
+        r#"POST /accounts/declared@capulet.lit/password-check {"password":"hidden words"}"#,
+        r#"POST /accounts/declared@capulet.lit/password-check {"password":"hidden words 2","client_address":"192.0.2.1"}"#,
         "GET /accounts/declared@capulet.lit/rooms",
         r#"PUT /rooms/inn@conference.capulet.lit {"affiliations":[{"jid":"declared@capulet.lit","affiliation":"member"}]}"#,
     ] {
         assert_eq!(api.send(&api.operator(), request).0, 200, "{request}");
     }
-    for change in ["rooms read", "create, set affiliations"] {
+    for change in [
+        "password accepted",
+        "password refused from 192.0.2.1",
+        "rooms read",
+        "create, set affiliations",
+    ] {
         assert!(is_logged(change, "declared@capulet.lit"), "{change}");
     }
     assert!(is_logged("create", "/accounts/declared@capulet.lit"));

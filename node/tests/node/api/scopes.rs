@@ -232,7 +232,8 @@ impl Api {
 fn insufficient_scopes(route: &Route<'_>) -> Vec<String> {
     let all = Scope::ALL.map(Scope::name);
     let without = |missing: &[&str]| {
-        Vec::from_iter(all.into_iter().filter(|it| !missing.contains(it))).join(",")
+        let names = Scope::named().map(Scope::name);
+        Vec::from_iter(names.filter(|it| !missing.contains(it))).join(",")
     };
     if route.scopes == ["all"] {
         Vec::from(all.map(|scope| without(&[scope])))

@@ -98,9 +98,10 @@ const NUMBERS: &[Limit] = &[
 ];
 
 /// These operations keep nothing, or replace one of a fixed number of values.
-const WITHOUT_GROWTH: [&str; 10] = [
+const WITHOUT_GROWTH: [&str; 11] = [
     "POST /accounts/{jid}/conversations/{contact}/read",
     "POST /accounts/{jid}/push",
+    "POST /accounts/{jid}/password-check",
     "POST /accounts/{jid}/password-link",
     "POST /accounts/{jid}/password-link/send",
     "POST /directories/{domain}/sync",

@@ -9,12 +9,13 @@ use clap::{Arg, Command};
 use serde_json::Value;
 
 /// The operations that serve only the dashboard or apps.
-const WITHOUT_COMMAND: [&str; 11] = [
+const WITHOUT_COMMAND: [&str; 12] = [
     "POST /session",
     "GET /session",
     "DELETE /session",
     "GET /cluster/checks",
     "GET /network",
+    "POST /accounts/{jid}/password-check",
     "GET /accounts/{jid}/presence",
     "GET /accounts/{jid}/push",
     "POST /accounts/{jid}/push",

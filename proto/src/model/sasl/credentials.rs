@@ -261,8 +261,8 @@ impl fmt::Debug for Derivation {
     }
 }
 
-/// Whether this is the password of the account with these credentials. Takes milliseconds, also if
-/// there is no such account.
+/// Whether this is the password of the account with these credentials. A wrong one costs at least
+/// `iterations`, so the time does not tell an unknown account from one with weaker imported keys.
 pub fn is_password(password: &str, stored: Option<&Credentials>, iterations: u32) -> bool {
     let Ok(password) = prepare(password) else {
         return false;
@@ -276,9 +276,13 @@ pub fn is_password(password: &str, stored: Option<&Credentials>, iterations: u32
     let keys = stored.and_then(Credentials::primary);
     let known = keys.is_some();
     let (hash, keys) = keys.unwrap_or_else(|| (Hash::Sha256, nothing()));
-    Derivation::new(password, hash, keys, known, None)
-        .run()
-        .is_correct
+    let missing = iterations.saturating_sub(keys.iterations);
+
+    let derived = Derivation::new(password, hash, keys, known, None).run();
+    if !derived.is_correct && missing > 0 {
+        std::hint::black_box(Keys::derive(Hash::Sha256, b"padding", &[0; 16], missing));
+    }
+    derived.is_correct
 }
 
 /// A password that the provider of the account has to check.
