@@ -18,6 +18,9 @@ pub trait TokenVerifier: Send + Sync {
     /// The mechanisms in which the domain accepts tokens.
     fn support(&self) -> BearerSupport;
 
+    /// Whether a JWT of the operator's own service also opens a local account.
+    fn opens_local_accounts(&self) -> bool;
+
     /// The URL of the discovery document of the domain's OpenID provider (RFC 8414). `None`: the
     /// domain has no such provider.
     fn discovery_url(&self) -> Option<String>;
@@ -99,6 +102,14 @@ impl AccountProviders {
             .iter()
             .find_map(|source| Some(source.token_verifier()?.support()))
             .unwrap_or_default()
+    }
+
+    /// See [`TokenVerifier::opens_local_accounts`].
+    pub(crate) fn opens_local_accounts(&self, domain: &str) -> bool {
+        self.sources(domain)
+            .iter()
+            .filter_map(|source| source.token_verifier())
+            .any(TokenVerifier::opens_local_accounts)
     }
 
     /// See [`TokenVerifier::discovery_url`].

@@ -32,6 +32,17 @@ fn a_short_file_is_enough() {
 }
 
 #[test]
+fn a_jwt_opens_no_local_accounts_beside_an_account_service() {
+    let jwt =
+        "[domain.accounts.jwt]\njwks_url = 'https://app.example.org/keys'\nlocal_accounts = true\n";
+    let http = "[domain.accounts.http]\nurl = 'https://app.example.org'\n";
+
+    assert!(parse(&format!("{LEAST}{jwt}"), &[]).is_ok());
+    let error = parse(&format!("{LEAST}{jwt}{http}"), &[]).unwrap_err();
+    assert!(error.to_string().contains("local_accounts"), "{error}");
+}
+
+#[test]
 fn an_exempt_account_has_a_normal_and_reserved_address() {
     let exempt = |name: &str| {
         parse(

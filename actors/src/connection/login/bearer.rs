@@ -74,6 +74,9 @@ impl Socket {
         let revision = self.context.providers.cache.revision();
         let context = self.context.clone();
         let share = self.login_share();
+        let is_revocable =
+            is_jwt(&check.token) && context.providers.opens_local_accounts(&check.domain);
+        let revocable = is_revocable.then(|| Box::new(check.clone()));
 
         // The check has its own task. Otherwise a client that leaves could stop the creation of
         // its account halfway.
@@ -94,9 +97,9 @@ impl Socket {
             let Ok(verdict) = verdict else { return };
             if let Ok((account, found)) = &verdict.outcome {
                 socket.with_login(|login| {
-                    login
-                        .credentials
-                        .note_lookup(revision, account.clone(), found)
+                    let credentials = &mut login.credentials;
+                    credentials.note_lookup(revision, account.clone(), found);
+                    credentials.note_jwt(revocable);
                 });
             }
             socket.feed(Input::BearerVerified(Box::new(verdict)), ctx);

@@ -7,9 +7,12 @@
 //! The *revision* is a counter that rises whenever any node changes any credentials. If it has not
 //! risen since the lookup, the second check is skipped.
 
+use std::sync::Arc;
+
 use jid::BareJid;
 use muster_proto::accounts::LAST_REVOCATION;
 use muster_proto::sasl::Credentials;
+use muster_proto::sasl::bearer::{BearerCheck, BearerError};
 use muster_proto::sasl::tokens::TOKENS;
 use muster_proto::store::StoreError;
 
@@ -33,6 +36,8 @@ struct Lookup {
     fingerprint: Vec<u8>,
     /// The revision before the first such lookup of the login.
     revision: u64,
+    /// The JWT of the login, if a revocation can end it without a change of the fingerprint.
+    jwt: Option<Box<BearerCheck>>,
 }
 
 /// The value of [`LAST_REVOCATION`] while the token of a login still existed.
@@ -46,7 +51,15 @@ impl UsedCredentials {
             account,
             fingerprint: found.fingerprint(),
             revision: self.lookup.as_ref().map_or(revision, |it| it.revision),
+            jwt: None,
         });
+    }
+
+    /// Notes the JWT that has caused the last lookup.
+    pub(super) fn note_jwt(&mut self, jwt: Option<Box<BearerCheck>>) {
+        if let Some(lookup) = &mut self.lookup {
+            lookup.jwt = jwt;
+        }
     }
 
     /// Whether this is the last account that a lookup has found.
@@ -71,7 +84,7 @@ impl UsedCredentials {
     /// password for a single device, if the client has used one. `None`: no check is needed.
     pub(super) fn check_again(
         &self,
-        context: &NodeContext,
+        context: &Arc<NodeContext>,
         account: &BareJid,
         device: Option<&str>,
     ) -> Option<impl Future<Output = Result<bool, StoreError>> + use<>> {
@@ -88,8 +101,23 @@ impl UsedCredentials {
         });
         let given_up = self.given_up;
         let device = device.map(str::to_owned);
+        let jwt = outdated.jwt.clone().map(|jwt| (jwt, context.clone()));
 
         Some(async move {
+            if let Some((jwt, context)) = jwt {
+                let options = context.options.load_full();
+                let share = address.domain().as_str().into();
+                let verdict = context
+                    .accounts()
+                    .verify_bearer(*jwt, &options, share)
+                    .await;
+                match verdict.outcome {
+                    Ok(_) => {}
+                    Err(BearerError::Unavailable(why)) => return Err(StoreError::Unavailable(why)),
+                    Err(_) => return Ok(false),
+                }
+            }
+
             let stored = providers.scram_keys(&address).await?;
             let is_revoked = match (token, given_up) {
                 (Some(token), _) => token.await?.document().is_none(),

@@ -6,7 +6,7 @@
 use muster_proto::accounts::single_sign_on::{self, Identity};
 use muster_proto::options::Options;
 use muster_proto::sasl::bearer::{BearerCheck, BearerError, BearerVerdict};
-use muster_proto::sasl::{Credentials, Failure};
+use muster_proto::sasl::{Credentials, Failure, Source};
 use muster_proto::site::Location;
 
 use super::AccountService;
@@ -41,7 +41,11 @@ impl AccountService {
                 return Err(BearerError::OtherHome(user.account));
             }
 
-            let found = self.admit(&user, share).await?;
+            let found = if user.source == Source::Jwt && verifier.opens_local_accounts() {
+                single_sign_on::admit_also_local(self, &user).await?
+            } else {
+                self.admit(&user, share).await?
+            };
             Ok((user.account, found))
         };
 

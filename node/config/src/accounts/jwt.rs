@@ -2,6 +2,7 @@
 
 use muster_secret::SecretSource;
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
 use super::{check_ca_file, check_secret_file, check_url};
 use crate::error::ConfigErrors;
@@ -14,7 +15,8 @@ muster_proto::with_defaults! {
     #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
     #[serde(default, deny_unknown_fields)]
     pub struct Jwt {
-        /// The file with shared secrets, one on each line.
+        /// The file with shared secrets, one on each line. Or a JWK or a JWK set, as ejabberd's
+        /// `jwt_key` has.
         pub secret_file: Option<SecretSource>,
         /// The file with public keys, as PEM or as a JWK set.
         pub public_key_file: Option<SecretSource>,
@@ -26,12 +28,24 @@ muster_proto::with_defaults! {
         pub audience: Option<String>,
         /// The claim that names the account: a user name, or an address of this domain.
         pub name_claim: String = "jid".into(),
+        /// Whether a token also opens a local account, which keeps its password. A token then needs
+        /// no claim `sub`.
+        pub local_accounts: bool = false,
+        /// The longest time between the issue and the expiry of a token. It dates a token without
+        /// the claim `iat`. 0: unknown.
+        pub lifetime_seconds_max: u64 = 0,
         /// Whether the domain still offers SCRAM. Clients with a token must then choose their
         /// mechanism themselves.
         pub scram: bool = false,
         /// The certificate authorities of `jwks_url`, as PEM. `None`: those of the system.
         pub ca_file: Option<SecretSource>,
     }
+}
+
+/// The content of a secret file, if it is a JWK or a JWK set (RFC 7517).
+pub fn json_web_keys(content: &[u8]) -> Option<Value> {
+    let json: Value = serde_json::from_slice(content).ok()?;
+    (json["kty"].is_string() || json["keys"].is_array()).then_some(json)
 }
 
 impl Jwt {
@@ -49,8 +63,11 @@ impl Jwt {
                 "set exactly one of secret_file, public_key_file and jwks_url",
             );
         }
+        // The lines of JSON can be short. The identity crate checks such keys when it reads them.
+        let has_lines =
+            |file: &&SecretSource| !file.read().is_ok_and(|it| json_web_keys(&it).is_some());
         check_secret_file(
-            self.secret_file.as_ref(),
+            self.secret_file.as_ref().filter(has_lines),
             SECRET_BYTES_MIN,
             &key("secret_file"),
             errors,

@@ -12,8 +12,7 @@ use openssl::x509::X509;
 use serde::{Deserialize, Serialize};
 
 pub use self::http::Http;
-pub use self::jwt::Jwt;
-pub use self::jwt::SECRET_BYTES_MIN;
+pub use self::jwt::{Jwt, SECRET_BYTES_MIN, json_web_keys};
 pub use self::oidc::Oidc;
 use super::error::ConfigErrors;
 use super::secret::{self, trimmed};
@@ -49,6 +48,13 @@ impl AccountSources {
         }
         for it in self.jwt.iter() {
             it.check(&format!("{path}.jwt"), errors);
+            if it.local_accounts && (self.ldap.is_some() || self.http.is_some()) {
+                errors.at(
+                    &format!("{path}.jwt.local_accounts"),
+                    "cannot be combined with ldap or http",
+                    "remove it: the users of these sources can already use a password and a token",
+                );
+            }
         }
         for it in self.oidc.iter() {
             it.check(&format!("{path}.oidc"), errors);

@@ -150,9 +150,24 @@ impl Claims {
         })
     }
 
+    /// Removes the resource from a claim that is an address.
+    pub(super) fn remove_resource(&mut self, claim: &str) {
+        if let Some(Value::String(address)) = self.0.get_mut(claim)
+            && let Some((bare, _)) = address.split_once('/')
+            && bare.contains('@')
+        {
+            address.truncate(bare.len());
+        }
+    }
+
     /// The claim `iat`, if the token has one.
     pub(super) fn issued(&self) -> Option<Timestamp> {
-        let seconds = self.0.get("iat")?.as_f64()?;
+        self.date("iat")
+    }
+
+    /// A claim that is a date (RFC 7519 §2).
+    pub(super) fn date(&self, name: &str) -> Option<Timestamp> {
+        let seconds = self.0.get(name)?.as_f64()?;
         Some(Timestamp((seconds * 1_000.0) as u64))
     }
 

@@ -1,10 +1,11 @@
 //! Tokens that the operator's own service signs.
 
 use muster_config::accounts::Jwt;
+use muster_proto::machine::Timestamp;
 use muster_proto::sasl::bearer::BearerError;
 
-use super::claims::Capitals;
-use super::keys::{self, Expected, KeyError, Keys, UnusableKeys};
+use super::claims::{Capitals, Claims};
+use super::keys::{self, CLOCK_SKEW_SECONDS_MAX, Expected, KeyError, Keys, UnusableKeys};
 use super::{PublishedKeys, User, invalid, web_client};
 use crate::web_client::{WebClient, secret_text};
 
@@ -54,6 +55,22 @@ impl JwtIssuer {
         Some(keys.map_err(|error| error.at(file)))
     }
 
+    pub(super) fn opens_local_accounts(&self) -> bool {
+        self.settings.local_accounts
+    }
+
+    /// The earliest time at which the service can have issued a token, if that is known.
+    fn issued(&self, claims: &Claims) -> Option<Timestamp> {
+        let lifetime = self.settings.lifetime_seconds_max.saturating_mul(1_000);
+        let expiry = claims.date("exp").filter(|_| lifetime > 0);
+        let by_expiry = expiry.map(|expiry| Timestamp(expiry.0.saturating_sub(lifetime)));
+
+        // A date in the future, such as one in milliseconds, would follow each revocation.
+        let latest = muster_actors::now().0 + CLOCK_SKEW_SECONDS_MAX * 1_000;
+        let mut dates = claims.issued().into_iter().chain(by_expiry);
+        dates.find(|date| date.0 <= latest)
+    }
+
     /// The user of a valid token.
     pub(super) async fn verify(&self, token: &str, domain: &str) -> Result<User, BearerError> {
         let Jwt {
@@ -61,6 +78,7 @@ impl JwtIssuer {
             audience,
             jwks_url,
             name_claim,
+            local_accounts,
             ..
         } = &self.settings;
         let expected = Expected {
@@ -68,7 +86,7 @@ impl JwtIssuer {
             audience: audience.as_deref(),
         };
         let header = keys::header(token)?;
-        let claims = match self.local_keys() {
+        let mut claims = match self.local_keys() {
             Some(keys) => keys
                 .map_err(|error| BearerError::Unavailable(error.to_string()))?
                 .verify(token, &header, expected)?,
@@ -82,11 +100,19 @@ impl JwtIssuer {
         if claims.is_marked_for_access(Some(&header)) == Some(false) {
             return Err(invalid("the token is not an access token"));
         }
+
+        // A service that was written for ejabberd sends any form of an address, and often no subject.
+        let (capitals, subject) = if *local_accounts {
+            claims.remove_resource(name_claim);
+            (Capitals::InAddresses, claims.subject().ok())
+        } else {
+            (Capitals::Nowhere, Some(claims.subject()?))
+        };
         Ok(User {
-            account: claims.account(name_claim, domain, Capitals::Nowhere)?,
-            subject: claims.subject()?,
+            account: claims.account(name_claim, domain, capitals)?,
+            subject,
             alias: None,
-            issued: claims.issued(),
+            issued: self.issued(&claims),
         })
     }
 }

@@ -12,7 +12,7 @@ use jsonwebtoken::errors::ErrorKind;
 use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey, Header, Validation};
 use muster_base::lenient::{self, Lenient};
 use muster_config::SecretError;
-use muster_config::accounts::SECRET_BYTES_MIN;
+use muster_config::accounts::{SECRET_BYTES_MIN, json_web_keys};
 use muster_proto::sasl::bearer::BearerError;
 use openssl::bn::BigNum;
 use openssl::ec::{EcGroup, EcKey};
@@ -37,7 +37,7 @@ const ENTRIES_MAX: usize = 64;
 /// The number of keys of one issuer. Further keys are not used.
 const KEYS_MAX: usize = 32;
 /// How far the clock of an issuer may be ahead, in seconds.
-const CLOCK_SKEW_SECONDS_MAX: u64 = 30;
+pub(super) const CLOCK_SKEW_SECONDS_MAX: u64 = 30;
 
 /// The keys of one issuer.
 pub(super) struct Keys(Vec<Key>);
@@ -48,7 +48,7 @@ struct Key {
     key: DecodingKey,
 }
 
-/// The members of a JWK that describe a public key (RFC 7517 §4, RFC 7518 §6).
+/// The members of a JWK that describe a public key or a shared secret (RFC 7517 §4, RFC 7518 §6).
 #[derive(Default, Deserialize)]
 struct Jwk {
     kty: Lenient<String>,
@@ -62,6 +62,7 @@ struct Jwk {
     y: Lenient<String>,
     n: Lenient<String>,
     e: Lenient<String>,
+    k: Lenient<String>,
 }
 
 /// Why the keys of an issuer cannot be loaded.
@@ -72,7 +73,7 @@ pub(super) enum KeyError {
     #[error(transparent)]
     Read(io::Error),
     #[error(
-        "it has no usable key for signatures (RSA with 2048 to 8192 bits, P-256, P-384, Ed25519 or a long secret)"
+        "it has no usable key for signatures (RSA with 2048 to 8192 bits, P-256, P-384, Ed25519 or a secret of 32 bytes or more)"
     )]
     NoUsableKey,
 }
@@ -109,21 +110,12 @@ pub(super) fn header(token: &str) -> Result<Header, BearerError> {
 }
 
 impl Keys {
-    /// Reads shared secrets, one on each line.
+    /// Reads a secret file: one shared secret on each line, or a JWK or a JWK set of any type.
     pub(super) fn of_secrets(text: &str) -> Result<Self, KeyError> {
-        let key = |secret: &str| {
-            let key = DecodingKey::from_secret(secret.as_bytes()).ok()?;
-            Some(Key {
-                id: None,
-                algorithms: AlgorithmFamily::Hmac.algorithms().to_vec(),
-                key,
-            })
-        };
-        Self::of(
-            text.lines()
-                .filter(|line| line.len() >= SECRET_BYTES_MIN)
-                .filter_map(key),
-        )
+        match json_web_keys(text.as_bytes()) {
+            Some(json) => Self::of_jwks(&json, |_| true),
+            None => Self::of(text.lines().map(str::as_bytes).filter_map(Key::of_secret)),
+        }
     }
 
     /// Reads public keys: a JWK set, one JWK, or keys and certificates as PEM. Keys for other
@@ -140,13 +132,18 @@ impl Keys {
         Self::of(text.split("-----BEGIN").skip(1).filter_map(read))
     }
 
-    /// Reads a JWK set, or one JWK.
+    /// Reads the public keys of a JWK set or of one JWK. A published secret would let everybody
+    /// sign, so it is skipped.
     pub(super) fn of_json(json: &Value) -> Result<Self, KeyError> {
+        Self::of_jwks(json, |jwk| jwk.kty.as_deref() != Some("oct"))
+    }
+
+    fn of_jwks(json: &Value, is_allowed: fn(&Jwk) -> bool) -> Result<Self, KeyError> {
         let entries = json["keys"]
             .as_array()
             .map_or(std::slice::from_ref(json), Vec::as_slice);
-        let read = |entry: &Value| Key::of_jwk(&lenient::object(entry));
-        Self::of(entries.iter().take(ENTRIES_MAX).filter_map(read))
+        let jwks = entries.iter().take(ENTRIES_MAX).map(lenient::object);
+        Self::of(jwks.filter(is_allowed).filter_map(|jwk| Key::of_jwk(&jwk)))
     }
 
     fn of(keys: impl Iterator<Item = Key>) -> Result<Self, KeyError> {
@@ -235,6 +232,15 @@ impl Keys {
 }
 
 impl Key {
+    fn of_secret(secret: &[u8]) -> Option<Self> {
+        let key = DecodingKey::from_secret(secret).ok()?;
+        (secret.len() >= SECRET_BYTES_MIN).then(|| Self {
+            id: None,
+            algorithms: AlgorithmFamily::Hmac.algorithms().to_vec(),
+            key,
+        })
+    }
+
     fn of_public(key: &PKey<Public>) -> Option<Self> {
         let der = key.public_key_to_der().ok()?;
         let curve = key.ec_key().ok().and_then(|key| key.group().curve_name());
@@ -280,22 +286,24 @@ impl Key {
             .as_ref()
             .is_none_or(|all| all.iter().any(|name| name == "verify"));
         let is_for_signatures = jwk.purpose.as_deref().is_none_or(|it| it == "sig");
+        let public = |key: PKey<Public>| Self::of_public(&key);
         let key = match (jwk.kty.as_deref()?, jwk.crv.as_deref()) {
             _ if !may_verify || !is_for_signatures => return None,
+            ("oct", _) => Self::of_secret(&bytes(&jwk.k)?),
             ("RSA", _) => {
-                PKey::from_rsa(Rsa::from_public_components(number(&jwk.n)?, number(&jwk.e)?).ok()?)
-                    .ok()?
+                let rsa = Rsa::from_public_components(number(&jwk.n)?, number(&jwk.e)?).ok()?;
+                public(PKey::from_rsa(rsa).ok()?)
             }
-            ("EC", Some("P-256")) => point(Nid::X9_62_PRIME256V1)?,
-            ("EC", Some("P-384")) => point(Nid::SECP384R1)?,
+            ("EC", Some("P-256")) => public(point(Nid::X9_62_PRIME256V1)?),
+            ("EC", Some("P-384")) => public(point(Nid::SECP384R1)?),
             ("OKP", Some("Ed25519")) => {
-                PKey::public_key_from_raw_bytes(&bytes(&jwk.x)?, Id::ED25519).ok()?
+                public(PKey::public_key_from_raw_bytes(&bytes(&jwk.x)?, Id::ED25519).ok()?)
             }
             _ => return None,
         };
         let mut key = Self {
             id: jwk.kid.0.clone(),
-            ..Self::of_public(&key)?
+            ..key?
         };
         key.algorithms.retain(|own| {
             jwk.alg
@@ -331,6 +339,27 @@ mod tests {
             count([vec![json!({}); ENTRIES_MAX], vec![rsa(2_048, 24)]].concat()),
             0
         );
+    }
+
+    #[test]
+    fn a_json_web_key_is_a_secret_only_in_the_secret_file() {
+        let secret = |bytes| json!({"kty": "oct", "k": URL_SAFE_NO_PAD.encode(vec![7; bytes])});
+        let families = |keys: Result<Keys, KeyError>| {
+            let all = keys.map_or(vec![], |keys| keys.0);
+            Vec::from_iter(all.iter().map(|it| it.key.family()))
+        };
+
+        for text in [
+            format!("{:#}", secret(32)),
+            json!({"keys": [secret(32)]}).to_string(),
+        ] {
+            assert_eq!(families(Keys::of_secrets(&text)), [AlgorithmFamily::Hmac]);
+            assert_eq!(families(Keys::of_public(&text)), []);
+        }
+        assert_eq!(families(Keys::of_secrets(&secret(31).to_string())), []);
+        // The text of a public key must never become a shared secret.
+        let public = rsa(2_048, 24).to_string();
+        assert_eq!(families(Keys::of_secrets(&public)), [AlgorithmFamily::Rsa]);
     }
 
     #[test]

@@ -40,8 +40,8 @@ const REQUESTS_MAX: usize = 16;
 /// The user of a valid token.
 struct User {
     account: BareJid,
-    /// With an OpenID provider, this includes the issuer.
-    subject: String,
+    /// With an OpenID provider, this includes the issuer. Only a JWT can lack it.
+    subject: Option<String>,
     /// See [`Identity::alias`].
     alias: Option<String>,
     issued: Option<Timestamp>,
@@ -96,10 +96,10 @@ impl TokenSource {
     /// The identity of a user whom this issuer has named.
     fn identity(&self, issuer: Source, user: User) -> Identity {
         let (id, subject) = match (self.directory, issuer) {
-            (Some(_), _) => (None, Some(user.subject)),
-            (None, Source::Oidc) => (Some(user.subject), None),
+            (Some(_), _) => (None, user.subject),
+            (None, Source::Oidc) => (user.subject, None),
             // An account can exist before a token binds it, so the subject cannot be the id.
-            (None, _) => (Some(NO_ID.into()), Some(user.subject)),
+            (None, _) => (Some(NO_ID.into()), user.subject),
         };
 
         Identity {
@@ -157,6 +157,12 @@ impl TokenVerifier for TokenSource {
         } else {
             BearerSupport::OAuthBearer
         }
+    }
+
+    fn opens_local_accounts(&self) -> bool {
+        self.jwt
+            .as_ref()
+            .is_some_and(JwtIssuer::opens_local_accounts)
     }
 
     fn discovery_url(&self) -> Option<String> {

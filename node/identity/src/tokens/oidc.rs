@@ -368,7 +368,7 @@ impl OpenIdProvider {
         let entra_id = claims.entra_id();
         Ok(User {
             account,
-            subject: self.settings.user_id(entra_id.unwrap_or(&subject)),
+            subject: Some(self.settings.user_id(entra_id.unwrap_or(&subject))),
             alias: entra_id.map(|_| self.settings.user_id(&subject)),
             issued: claims.issued(),
         })

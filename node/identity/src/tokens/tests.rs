@@ -456,6 +456,50 @@ async fn the_keys_of_an_own_service_rotate_in_their_file() {
 }
 
 #[tokio::test]
+async fn the_claims_for_ejabberd_need_the_setting_for_local_accounts() {
+    let verify = async |local_accounts, lifetime_seconds_max, changes: Value| {
+        let jwt = Jwt {
+            secret_file: Some(SecretSource::Value(vec![b'a'; 32])),
+            local_accounts,
+            lifetime_seconds_max,
+            ..Jwt::default()
+        };
+        let claims = json!({"jid": "juliet@capulet.lit", "exp": seconds(600)});
+        let key = PKey::hmac(&[b'a'; 32]).unwrap();
+        let token = sign(&json!({"alg": "HS256"}), &with(claims, changes), &key);
+        let issuer = JwtIssuer::new(&jwt).unwrap();
+        issuer.verify(&token, "capulet.lit").await.ok()
+    };
+
+    for (changes, is_valid) in [
+        (json!({}), true),
+        (json!({"jid": "Juliet@Capulet.lit/a@b/c", "sub": 1}), true),
+        (json!({"jid": "Juliet"}), false),
+        (json!({"jid": "juliet/@capulet.lit"}), false),
+        (json!({"jid": "juliet@montague.lit/@capulet.lit"}), false),
+        (json!({"exp": null}), false),
+    ] {
+        let account = verify(true, 0, changes.clone()).await.map(|it| it.account);
+        let juliet = BareJid::new("juliet@capulet.lit").unwrap();
+        assert_eq!(account, is_valid.then_some(juliet), "{changes}");
+        assert!(verify(false, 0, changes).await.is_none());
+    }
+
+    let now = seconds(0);
+    for (lifetime, changes, issued) in [
+        (0, json!({}), None),
+        (0, json!({"iat": now}), Some(now)),
+        (0, json!({"iat": now * 1_000}), None),
+        (900, json!({"exp": now + 600}), Some(now - 300)),
+        (900, json!({"iat": now}), Some(now)),
+        (60, json!({}), None),
+    ] {
+        let user = verify(true, lifetime, changes.clone()).await.unwrap();
+        assert_eq!(user.issued.map(|it| it.0 / 1_000), issued, "{changes}");
+    }
+}
+
+#[tokio::test]
 async fn a_token_gets_neither_a_local_account_nor_that_of_an_earlier_user() {
     let host = AccountService::of_store(Arc::new(Memory::default()), Default::default(), None);
     let address = |name: &str| BareJid::of(name, "capulet.lit").unwrap();
@@ -488,7 +532,7 @@ async fn a_token_gets_neither_a_local_account_nor_that_of_an_earlier_user() {
                     Source::Oidc,
                     User {
                         account: address(name),
-                        subject: subject.into(),
+                        subject: Some(subject.into()),
                         alias: None,
                         issued: None,
                     },

@@ -16,8 +16,8 @@ const VERONA: &str = "verona.example";
 
 /// The tables whose names a removal deletes: with the holder's records, by a notice to the record
 /// owner, or by `names::revoke`.
-const REVOKED: &str = "account-groups accounts affiliations certificates choices credentials \
-    dashboard-sessions directory disabled domains familiar-addresses features group-domains \
+const REVOKED: &str = "access-revoked account-groups accounts affiliations certificates choices \
+    credentials dashboard-sessions directory disabled domains familiar-addresses features group-domains \
     group-members group-revisions groups imported issued-invitations last-revocation memberships \
     orders own-exports persistent-rooms private pubsub pubsub-memberships pubsub-nodes pubsub-usage \
     references refresh-token requests reservations room room-occupants rooms roster rule-revisions rules \

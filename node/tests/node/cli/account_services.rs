@@ -1,6 +1,7 @@
 //! Logins with a JWT and at the manual's example of an account service, and device passwords
 //! from the account page.
 
+mod local_accounts;
 mod provider;
 mod suspension;
 
@@ -84,6 +85,25 @@ impl Server {
             "http://{}{path}",
             self.node.addresses(Kind::Http)[0]
         ))
+    }
+
+    /// Whether the API accepts a password. The administrator asks.
+    fn accepts_password(&self, user: &str, password: &str) -> bool {
+        let login = serde_json::json!({"jid": "nurse", "password": "well a day"});
+        let mut session = self.post("/api/v1/session").send_json(login).unwrap();
+        let cookie = session.headers()["set-cookie"].to_str().unwrap().to_owned();
+        let session: serde_json::Value = session.body_mut().read_json().unwrap();
+
+        let mut answer = self
+            .post(&format!(
+                "/api/v1/accounts/{user}@capulet.lit/password-check"
+            ))
+            .header("cookie", cookie.split(';').next().unwrap())
+            .header("x-csrf-token", session["csrf"].as_str().unwrap())
+            .send_json(serde_json::json!({ "password": password }))
+            .unwrap();
+        let verdict: serde_json::Value = answer.body_mut().read_json().unwrap();
+        verdict["accepted"].as_bool().expect("a verdict")
     }
 
     /// Submits a form of the account page. Returns the status and the page.
@@ -372,6 +392,8 @@ fn the_example_service_admits_customers_until_they_cancel() {
     ] {
         server.plain(user, password, "", "not-authorized");
     }
+    assert!(server.accepts_password("juliet", "a & b = c"));
+    assert!(!server.accepts_password("juliet", "wrong"));
     let (mut romeo, answer) =
         server.plain("romeo", "a & b = c", &(request_token() + BIND), "bound");
     assert!(

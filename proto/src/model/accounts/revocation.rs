@@ -15,6 +15,10 @@ table! {
     /// it before it gets a session.
     pub LAST_REVOCATION: Document<u64> = "last-revocation", Codec::JSON,
     owner: Account, removal: Erase, moved: No, readers: None, damaged: Fail, backup: false;
+    /// The date of the last revocation of all access. Muster cannot erase a JWT, so a login compares
+    /// the date of its token with this one.
+    pub ACCESS_REVOKED: Document<Timestamp> = "access-revoked", Codec::JSON,
+    owner: Account, removal: Erase, moved: Last, readers: None, damaged: Fail, flags: [Access];
 }
 
 impl Revocation {

@@ -3,7 +3,10 @@
 
 use std::fmt;
 
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use jid::BareJid;
+use serde_json::Value;
 
 use super::credentials::Credentials;
 use super::failure::Failure;
@@ -25,6 +28,7 @@ pub enum BearerSupport {
 }
 
 /// A token that the provider of a domain has to check.
+#[derive(Clone)]
 pub struct BearerCheck {
     /// The domain of the stream.
     pub domain: String,
@@ -75,6 +79,16 @@ pub fn is_jwt(text: &str) -> bool {
     (text.starts_with("ey") || text.starts_with("ew"))
         && text.split('.').count() == 3
         && text.bytes().all(is_base64)
+}
+
+/// Whether a password is a JWT. A user can choose one with that form, such as `ewok.and.me`, so the
+/// header must name an algorithm too.
+pub(super) fn is_jwt_password(password: &str) -> bool {
+    let header = || {
+        let json = URL_SAFE_NO_PAD.decode(password.split('.').next()?).ok()?;
+        serde_json::from_slice::<Value>(&json).ok()
+    };
+    is_jwt(password) && header().is_some_and(|header| header["alg"].is_string())
 }
 
 /// Reads `n,a=user,^Aauth=Bearer TOKEN^A^A` (RFC 7628 §3.1). Returns the authorisation

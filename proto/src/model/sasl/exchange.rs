@@ -7,7 +7,7 @@ mod scram;
 
 use jid::{BareJid, Jid};
 
-use super::bearer::{BearerCheck, BearerSupport, is_jwt};
+use super::bearer::{BearerCheck, BearerSupport, is_jwt_password};
 use super::channel::TlsInfo;
 use super::credentials::{Credentials, Derivation, Derived, PasswordCheck, prepare};
 use super::device_passwords::{self, DevicePassword};
@@ -590,7 +590,7 @@ impl Exchange {
         }
         self.check_authzid(Some(authzid).filter(|authzid| !authzid.is_empty()))?;
         let takes_jwt = self.context.provider.bearer == BearerSupport::AlsoAsPassword;
-        if takes_jwt && self.account.is_some() && is_jwt(password) {
+        if takes_jwt && self.account.is_some() && is_jwt_password(password) {
             return Ok(self.verify_bearer(password));
         }
         let prepared = prepare(password).map_err(|error| Refusal {

@@ -9,6 +9,7 @@ use jid::BareJid;
 use super::{AccountEnvironment, AccountError, Change, Outcome};
 use crate::entities::machine::SessionId;
 use crate::model::accounts::records;
+use crate::model::accounts::revocation::ACCESS_REVOKED;
 use crate::model::order::Revocation;
 use crate::model::sasl::{Credentials, tokens};
 use crate::store::StoreError;
@@ -64,6 +65,7 @@ pub(super) async fn revoke_all(host: &impl AccountEnvironment, address: &BareJid
         };
         let mut writes = revocation.writes(host, address).await?;
         writes.extend(records::login_removals(address));
+        writes.push(ACCESS_REVOKED.put(address, &host.now()));
 
         match host
             .change(address, Change::SetLogins(&new, &old), writes)

@@ -6,8 +6,11 @@ use serde::{Deserialize, Serialize};
 use super::access::ATTEMPTS_MAX;
 use super::{AccountEnvironment, AccountError, Change, confirmation, mirror};
 use crate::entities::machine::Timestamp;
+use crate::model::accounts::revocation::ACCESS_REVOKED;
 use crate::model::sasl::bearer::BearerError;
 use crate::model::sasl::{Credentials, External, Source};
+
+const TOO_OLD: &str = "the token is older than the end of the account's access";
 
 /// The user of a valid token.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -100,9 +103,7 @@ async fn check_age(
         .map(|external| external.password_changed.saturating_mul(1_000));
 
     let why = match (user.issued, removed.max(ended)) {
-        (Some(issued), Some(limit)) if issued.0 <= limit => {
-            "the token is older than the end of the account's access"
-        }
+        (Some(issued), Some(limit)) if issued.0 <= limit => TOO_OLD,
         (None, Some(_)) if found.is_none() => {
             "an account of this name was removed, and the token lacks the claim iat"
         }
@@ -133,6 +134,37 @@ pub async fn admit(
         other.id = other.alias.take();
     }
     admit_as(host, &other).await
+}
+
+/// As [`admit`], for a JWT that also opens a local account. That account does not change, so it is
+/// bound to no subject. Only its date shows that a token is not revoked, and not of an earlier user.
+///
+/// # Errors
+/// As [`admit`], except for a local account whose name is not reserved.
+pub async fn admit_also_local(
+    host: &impl AccountEnvironment,
+    user: &Identity,
+) -> Result<Credentials, BearerError> {
+    let refuse = |why: &str| Err(BearerError::Invalid(why.to_owned()));
+    let account = &user.account;
+    let Some(found) = host.exists(account).await.map_err(AccountError::from)? else {
+        return admit(host, user).await;
+    };
+
+    let revoked = ACCESS_REVOKED.get(account).read(host).await;
+    let revoked = revoked.map_err(AccountError::from)?.map(|date| date.0);
+    let reused = found.generation.filter(|_| found.subject.is_none());
+    match (user.issued, revoked.max(reused)) {
+        (Some(issued), Some(limit)) if issued.0 <= limit => refuse(TOO_OLD),
+        (None, Some(_)) => refuse(
+            "the account's access was revoked or its name was used before, so the token needs the claim iat or the setting lifetime_seconds_max",
+        ),
+        _ if found.external.is_some() => admit(host, user).await,
+        _ if host.options().is_reserved(account) => {
+            refuse("a token opens no local account that has a role or that the settings name")
+        }
+        _ => Ok(found),
+    }
 }
 
 /// As [`admit`], without the alias.

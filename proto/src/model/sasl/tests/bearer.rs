@@ -84,10 +84,12 @@ fn an_invalid_token_gets_the_discovery_url_and_an_outage_a_temporary_failure() {
 
 #[test]
 fn a_password_is_a_jwt_only_where_the_domain_accepts_that() {
+    let jwt = "eyJhbGciOiJIUzI1NiJ9.eyJi.c";
     for (bearer, password, is_token) in [
-        (BearerSupport::AlsoAsPassword, "eyJh.eyJi.c", true),
+        (BearerSupport::AlsoAsPassword, jwt, true),
+        (BearerSupport::AlsoAsPassword, "ewok.and.me", false),
         (BearerSupport::AlsoAsPassword, "a.b.c", false),
-        (BearerSupport::OAuthBearer, "eyJh.eyJi.c", false),
+        (BearerSupport::OAuthBearer, jwt, false),
     ] {
         let mut context = at("server");
         context.provider.bearer = bearer;
