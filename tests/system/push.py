@@ -265,7 +265,7 @@ def main():
         api('POST', DEVICES, {'service': it.name, **it.device()})
     client = Client(entry, 'paris')
     for case in (kinds_of_notifications, many_devices_share_connections_and_tokens, web_push_testing, wrong_settings, outages,
-                 offline_for_many_messages, permanent_errors_and_long_pauses, templates, killed_owner, removed_apps):
+                 offline_for_many_messages, templates, permanent_errors_and_long_pauses, killed_owner, removed_apps):
         print(case.__name__, flush=True)
         case(client)
         assert not any(it.violations for it in services), [it.violations for it in services]

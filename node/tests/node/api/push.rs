@@ -265,7 +265,8 @@ fn only_a_gateway_that_the_operator_trusts_gets_the_text() {
         let mut notification = |body: &str| {
             let message = json!({ "to": user, "from": admin, "body": body });
             api.does("POST", "/messages", "/messages", message);
-            gateway.until("</iq>")
+            gateway.until("<notification");
+            gateway.until("</notification>")
         };
 
         let patch = |push: Value| format!("PATCH /domains/{domain} {}", json!({ "push": push }));

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use muster_proto::events::{self, EVENTS, EventKind, Events, QUEUES, Receiver};
 use muster_proto::form::Form;
 use muster_proto::push::{Provider, PushFailure};
-use muster_proto::stanza::Condition;
 use serde_json::{Value, json};
 
 use super::direct::APNS;
@@ -69,16 +68,11 @@ impl Verona {
         verona
     }
 
-    /// Answers the only new notification of the gateway. Returns its sender and its text.
+    /// The sender and the text in the only new notification of the gateway, which does not answer.
     #[track_caller]
-    fn summary(&mut self, accepts: bool) -> Value {
+    fn summary(&mut self) -> Value {
         let requests = self.world.outside.extract_if(.., |it| it.is_request());
         let [iq] = <[Stanza; 1]>::try_from(Vec::from_iter(requests)).unwrap();
-        self.world.arrives_stanza(if accepts {
-            iq.result(None)
-        } else {
-            iq.error(Condition::InternalServerError).unwrap()
-        });
 
         let pubsub = iq.child("pubsub", ns::PUBSUB).unwrap();
         let notification = (0..3).fold(&pubsub, |parent, _| parent.children().next().unwrap());
@@ -164,7 +158,7 @@ fn only_a_trusted_gateway_gets_the_sender_and_the_text() {
         });
         verona.becomes_inactive();
         verona.sends(&xml);
-        assert_eq!(verona.summary(true), expected, "{trusted:?} {xml:.99}");
+        assert_eq!(verona.summary(), expected, "{trusted:?} {xml:.99}");
     }
 }
 
@@ -183,11 +177,12 @@ fn a_repeated_notification_loses_its_text_with_the_trust_or_the_message() {
         let mut verona = Verona::with_gateway(&[GATEWAY]);
         verona.becomes_inactive();
         verona.sends(CHAT);
-        assert_eq!(verona.summary(false), json!([ROMEO, "Hist!"]));
+        assert_eq!(verona.summary(), json!([ROMEO, "Hist!"]));
 
         end(&mut verona);
-        verona.world.wait(2);
-        assert_eq!(verona.summary(true), json!([null, "New message"]));
+        verona.world.outside.clear();
+        verona.world.wait(121);
+        assert_eq!(verona.summary(), json!([null, "New message"]));
     }
 }
 
@@ -222,7 +217,7 @@ fn an_unconfirmed_message_that_was_retracted_has_no_text() {
     verona.sends(&retraction(JULIET, "chat", "m"));
     verona.world.wait(6);
 
-    assert_eq!(verona.summary(true), json!([null, "New message"]));
+    assert_eq!(verona.summary(), json!([null, "New message"]));
     let events = verona.events_of("with");
     assert_eq!(events[0]["id"], "m");
     assert!(!json!(events).to_string().contains("Hist!"), "{events:?}");
@@ -240,7 +235,7 @@ fn an_absent_member_gets_the_message_of_the_room_without_the_real_address() {
         let archive_id = verona.posts(&children);
 
         let author = format!("{HALL}/Masked");
-        assert_eq!(verona.summary(true), json!([author, "Hist!"]));
+        assert_eq!(verona.summary(), json!([author, "Hist!"]));
         let event = verona.events_of("with").pop().unwrap();
         assert_eq!(
             json!([event["archive_id"], event["body"], event["type"]]),
