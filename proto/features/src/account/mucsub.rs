@@ -105,6 +105,7 @@ fn on_copy(cx: &mut Cx<'_, '_>, message: &Stanza, copy: &SubscriberCopy<'_>) {
     }
     inbox::on_room_message(cx, message);
     retraction::remove_queued_in_room(cx, message);
+    push::on_retraction(cx, message);
     let readers = cx.session.take_room_copy(copy, cx.step);
 
     let notifies =

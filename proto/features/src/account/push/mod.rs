@@ -279,8 +279,10 @@ fn remove_texts(cx: &mut Cx<'_, '_>, selects: impl Fn(&Alert) -> bool) {
 /// If the message is a retraction, the waiting alerts of its conversation lose their texts. It can
 /// name any version of a corrected message, so ids are not compared.
 ///
-/// The feature `sleep` calls this for the messages of rooms, because it drops some of them.
+/// The features that drop messages of rooms call this for those messages.
 pub(super) fn on_retraction(cx: &mut Cx<'_, '_>, message: &Stanza) {
+    let unwrapped = mucsub::unwrap(message);
+    let message = unwrapped.as_ref().unwrap_or(message);
     if let (Some(_), Some(from)) = (retracted_id(message), &message.from) {
         let peer = Some(from.as_bare_str());
         remove_texts(cx, |alert| {

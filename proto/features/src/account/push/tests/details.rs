@@ -103,7 +103,7 @@ impl Verona {
             format!("<field var='muc#roomconfig_{name}'><value>{it}</value></field>")
         });
         let form = format!(
-            "<x xmlns='{}' type='submit'>{}</x>",
+            "<x xmlns='{}' type='submit'>{}<field var='allow_subscription'><value>1</value></field></x>",
             ns::DATA,
             fields.concat()
         );
@@ -247,6 +247,49 @@ fn an_absent_member_gets_the_message_of_the_room_without_the_real_address() {
             !text.contains(ROMEO) && !text.contains(ns::INTERNAL),
             "{text}"
         );
+    }
+}
+
+#[test]
+fn a_subscriber_gets_the_inner_message_until_it_is_retracted() {
+    for is_online in [false, true] {
+        let mut verona = Verona::with_gateway(&[GATEWAY]);
+        verona.opens_hall();
+        verona.world.options.inbox = false;
+        let phone = verona.world.enter(PHONE);
+        let event = "<event node='urn:xmpp:mucsub:nodes:messages'/>";
+        let subscribe = format!(
+            "<subscribe xmlns='{}' nick='J'>{event}</subscribe>",
+            ns::MUCSUB
+        );
+        let subscribe = format!("<iq id='s' type='set' to='{HALL}'>{subscribe}</iq>");
+        verona.world.says(phone, &subscribe);
+        if !is_online {
+            verona.world.closes(phone);
+        }
+        verona.world.wait(6);
+        accept(&mut verona.world);
+
+        let archive_id = verona.posts(PAYLOAD);
+        verona.world.wait(6);
+        assert_eq!(verona.summary(), json!([format!("{HALL}/Masked"), "Hist!"]));
+        let event = verona.events_of("with").pop().unwrap();
+        assert_eq!(event["archive_id"], archive_id);
+        let text = event.to_string();
+        assert!(text.contains("p.png") && !text.contains(ROMEO), "{text}");
+        assert!(!text.contains("mucsub"), "{text}");
+
+        if is_online {
+            let archive_id = verona.posts("<data xmlns='urn:example:app' photo='retracted'/>");
+            verona.sends(&retraction(HALL, "groupchat", &archive_id));
+            verona.world.wait(6);
+            assert_eq!(verona.summary(), json!([null, "New message"]));
+            let events = json!(verona.events_of("with")).to_string();
+            assert!(
+                events.contains(&archive_id) && !events.contains("photo='retracted'"),
+                "{events}"
+            );
+        }
     }
 }
 
