@@ -228,7 +228,7 @@ impl Room {
             persistent: true,
             ..old.changed(form, &env.options.limits)?
         };
-        let settings = self.changed_settings(form, &mut config, env)?;
+        let settings = self.changed_settings(form, &mut config, env.features)?;
         Ok((config, settings))
     }
 
