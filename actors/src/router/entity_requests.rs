@@ -99,6 +99,15 @@ impl NodeContext {
         self: &Arc<Self>,
         request: Stanza,
     ) -> impl Future<Output = Result<Stanza, RequestError>> + use<> {
+        self.request_entity_within(request, RESPONSE_TIME_MAX)
+    }
+
+    /// As [`Self::request_entity`], with another time limit.
+    pub(crate) fn request_entity_within(
+        self: &Arc<Self>,
+        request: Stanza,
+        time_max: Duration,
+    ) -> impl Future<Output = Result<Stanza, RequestError>> + use<> {
         // `None`: the response can come from any node, so the death of one does not end the wait.
         let pending = self.requests.expect_response(None);
         let from = self.options.domains.first().and_then(|domain| {
@@ -122,7 +131,7 @@ impl NodeContext {
 
         async move {
             sent.ok_or(RequestError::Unreachable)?;
-            parse_response(&pending.wait(RESPONSE_TIME_MAX).await?)
+            parse_response(&pending.wait(time_max).await?)
         }
     }
 }

@@ -2,6 +2,7 @@
 //! for logins over HTTP.
 
 use std::net::IpAddr;
+use std::time::Duration;
 
 use jid::BareJid;
 use muster_cluster::{clock, hash64};
@@ -29,6 +30,20 @@ impl System {
     /// There is no answer.
     pub async fn request(&self, request: Stanza) -> Result<Stanza, RequestError> {
         self.context().request_entity(request).await
+    }
+
+    /// As [`Self::request`], with another time limit.
+    ///
+    /// # Errors
+    /// There is no answer.
+    pub async fn request_within(
+        &self,
+        request: Stanza,
+        time_max: Duration,
+    ) -> Result<Stanza, RequestError> {
+        self.context()
+            .request_entity_within(request, time_max)
+            .await
     }
 
     /// Sends a message from a hosted domain, or the envelope of an account, and waits until it

@@ -103,6 +103,19 @@ impl ApiError {
         }
     }
 
+    /// The code for programs: see [`Refusal::code`].
+    pub fn code(&self) -> &'static str {
+        let other = if self.status.is_client_error() {
+            "bad_request"
+        } else {
+            "internal"
+        };
+        ERRORS
+            .iter()
+            .find(|(status, ..)| *status == self.status.as_u16())
+            .map_or(other, |it| it.1)
+    }
+
     /// Asks for a one-time code.
     pub fn with_totp(self, challenge: TotpChallenge) -> Self {
         Self {
@@ -148,18 +161,9 @@ impl ResponseError for ApiError {
     }
 
     fn error_response(&self) -> HttpResponse {
-        let other = if self.status.is_client_error() {
-            "bad_request"
-        } else {
-            "internal"
-        };
-        let code = ERRORS
-            .iter()
-            .find(|(status, ..)| *status == self.status.as_u16())
-            .map_or(other, |it| it.1);
         HttpResponse::build(self.status).json(Refusal {
             error: self.error.clone(),
-            code: code.to_owned(),
+            code: self.code().to_owned(),
             condition: self.condition.map(|it| it.name().to_owned()),
             totp: self.totp.clone(),
         })
@@ -243,4 +247,17 @@ pub fn check_stanza(answer: Stanza) -> Result<Stanza, ApiError> {
         ApiError::new(status, text.unwrap_or_else(|| condition.to_owned()))
             .with_condition(condition),
     )
+}
+
+/// As [`check_stanza`], for a request to an account that version 0.1.0 does not know.
+///
+/// # Errors
+/// The answer is an error. It has status 503 if the account's node does not know the request.
+pub fn check_recent(answer: Stanza) -> Result<Stanza, ApiError> {
+    check_stanza(answer).map_err(|error| match error.condition {
+        Some(Condition::BadRequest | Condition::ServiceUnavailable) => ApiError::unavailable(format!(
+            "the node that runs this account cannot do this; if it has an older version, finish the upgrade ({error})"
+        )),
+        _ => error,
+    })
 }

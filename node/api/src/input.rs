@@ -74,6 +74,7 @@ const FIELDS: &[(&str, &str, Shape, Kind)] = &[
     ("from", "/", One, Account),
     ("owner", "/", One, Account),
     ("accounts.jid", "/accounts/link", One, Account),
+    ("accounts", "/presence", List, Account),
     ("add.jid", "/groups", One, Account),
     ("affiliations.jid", "/rooms/", One, Address),
     ("remove", "/groups", List, Account),

@@ -175,6 +175,9 @@ pub(crate) fn body_bytes_max(path: &str) -> usize {
         .is_some_and(|rest| !rest.contains('/'))
     {
         ROOM_BYTES_MAX
+    } else if path == "/presence/query" {
+        // It has a thousand addresses.
+        4 * JSON_BYTES_MAX
     } else {
         JSON_BYTES_MAX
     }

@@ -89,6 +89,7 @@ impl Placement {
             ("post", "/accounts" | "/rooms") => Self::Chosen,
             ("post", "/accounts/import" | "/accounts/link") => Self::Divided,
             ("get", "/delivery-status/{jid}/{contact}") => Self::Divided,
+            ("post", "/presence/query") => Self::Divided,
             ("get", "/accounts" | "/online") => Self::List("accounts"),
             ("get", "/rooms") => Self::List("rooms"),
             (_, "/traces/{id}" | "/invitations/{token}") => Self::Holder,

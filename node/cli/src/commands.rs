@@ -198,6 +198,17 @@ pub(super) static COMMANDS: std::sync::LazyLock<Vec<Definition>> = commands! {
     "user profile JID" ["juliet@example.org"] call: "GET /accounts/{jid}/profile";
     /// Replace the names and the mail address in a profile
     "user set-profile JID" ["juliet@example.org --name Juliet"] call: "PUT /accounts/{jid}/profile", done: "{jid}: changed";
+    /// Show the presence of up to 1,000 accounts
+    "user presence ACCOUNTS" ["juliet@example.org romeo@example.org"] call: "POST /presence/query";
+    /// Publish a presence for a user until an expiry, or renew it
+    "user set-presence JID" ["juliet@example.org --show dnd --status 'On the phone' --seconds 600"]
+        call: "PUT /accounts/{jid}/presence", done: "{jid}: the presence is published";
+    /// End the published presence of a user
+    "user end-presence JID" ["juliet@example.org"]
+        call: "DELETE /accounts/{jid}/presence", done: "{jid}: has no published presence";
+    /// Send an XMPP request in the name of a user, and show its answer
+    "user request JID TYPE PAYLOAD" ["juliet@example.org get '<vCard xmlns=\"vcard-temp\"/>'"]
+        call: "POST /accounts/{jid}/requests";
     /// List the shared groups of an account
     "user groups JID" ["juliet@example.org"]
         call: "GET /accounts/{jid}/groups", list: "groups", columns: "id members name role";

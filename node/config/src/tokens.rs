@@ -68,11 +68,11 @@ pub fn scopes(names: &str) -> Result<Vec<Scope>, String> {
     let scope = |name: &str| {
         let known = Scope::named().find(|scope| scope.name() == name);
         known.ok_or_else(|| {
-            format!("{name:?} is not a scope: read, accounts, logins, rooms, messages, content, nodes, domains, support, or all")
+            format!("{name:?} is not a scope: read, accounts, logins, rooms, messages, content, nodes, domains, support, requests, or all")
         })
     };
     if names == "all" {
-        Ok(Scope::ALL.to_vec())
+        Ok(Scope::named().collect())
     } else {
         names.split(',').map(scope).collect()
     }

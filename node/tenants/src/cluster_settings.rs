@@ -6,6 +6,7 @@ use muster_actors::System;
 use muster_actors::requests::Request;
 use muster_api::rpc::{query_all, query_all_within};
 use muster_config::{Config, cluster_keys, reference};
+use muster_proto::events::EventKind;
 use muster_proto::revisions::{self, Revision, Subject};
 use muster_proto::site::SiteId;
 use muster_tenant_state::settings::{
@@ -232,6 +233,40 @@ pub async fn notes(system: &System) -> Vec<String> {
         .collect()
 }
 
+/// Refuses to give a receiver the event `presence` while a node does not know that event. Such a
+/// node would leave out the whole receiver, and so lose its other events.
+async fn check_events(
+    system: &System,
+    config: &Config,
+    edit: &Edit<'_>,
+) -> Result<(), SettingsError> {
+    let storage = system.storage();
+    let editor = Editor::new(config, &*storage);
+    let is_of_receiver =
+        |key: &str| key.starts_with("webhook.") || key.starts_with("redis_stream.");
+    let Some(new) = editor.preview(edit, is_of_receiver).await? else {
+        return Ok(());
+    };
+
+    let kind = EventKind::Presence;
+    let names = |config: &Config| {
+        let receivers = config.options.receivers.iter();
+        let wanting = receivers.filter(|it| it.kinds.contains(&kind));
+        BTreeSet::from_iter(wanting.map(|it| it.name.clone()))
+    };
+    if names(&new).is_subset(&names(config)) {
+        return Ok(());
+    }
+
+    let answers = query_all(system, &crate::requests::KnowsEvent(kind)).await;
+    match answers.into_iter().find(|(_, answer)| answer.is_none()) {
+        Some((node, _)) => Err(SettingsError::Conflict(format!(
+            "the node {node} has not confirmed that it knows the event presence; finish the upgrade, and try again"
+        ))),
+        None => Ok(()),
+    }
+}
+
 /// Stores a change, and makes all nodes read it.
 ///
 /// # Errors
@@ -243,6 +278,7 @@ pub async fn change(
     author: &str,
     edit: &Edit<'_>,
 ) -> Result<SettingsOutcome, SettingsError> {
+    check_events(system, config, edit).await?;
     let mut outcome = Editor::new(config, &*system.storage())
         .change(author, edit)
         .await?;

@@ -15,6 +15,12 @@ requests! {
         let is_read = node.domains.settings.refresher.refresh(None).await;
         is_read.then(|| node.domains.settings.status().problems.clone()).ok_or_else(|| "the store has failed".into())
     };
+    /// Fails at a node whose version lacks this event.
+    "knows-event": KnowsEvent(kind: muster_proto::events::EventKind) -> () = |_| {
+        // The node has decoded the kind.
+        let _ = kind;
+        Ok(())
+    };
     "setting-notes": SettingNotes -> Vec<String> = |node| {
         let status = node.domains.settings.status();
         Ok(status.warnings().chain(status.difference.clone()).collect())

@@ -11,9 +11,10 @@ const SCOPES = {
   read: "read: see everything except secrets and messages", accounts: "accounts: manage users and groups", rooms: "rooms: manage rooms",
   messages: "messages: send messages", content: "content: read messages", nodes: "nodes: drain and remove nodes",
   domains: "domains: add, limit and suspend tenants", support: "support: see logins and send reset links", logins: "logins: check passwords",
+  requests: "requests: send XMPP requests as users",
 };
 const EVENTS = ["message", "message_sent", "room_message", "room_private_message", "joined", "left", "affiliation", "account", "group_member",
-  "connected", "disconnected", "available", "unavailable", "subscription", "push_needed", "refused", "password_link"];
+  "connected", "disconnected", "available", "unavailable", "presence", "subscription", "push_needed", "refused", "password_link"];
 
 /** The page for one kind. `body` makes the request from the form, and `usage` says what to do with the secret. */
 function page(main, { kind, title, intro, columns, cells, fields, body, usage, buttons, removal: [verb, effect] }) {

@@ -37,11 +37,14 @@ pub enum Scope {
     Support,
     /// Check the passwords of accounts. This is a part of [`Scope::Accounts`].
     Logins,
+    /// Send XMPP requests in the name of a user. They can read private data, so the administrators
+    /// of a domain lack this scope.
+    Requests,
 }
 
 impl Scope {
-    /// All scopes that are no part of another one. A token that has them all is equal to an
-    /// administrator of the cluster.
+    /// A token with all these scopes is equal to an administrator of the cluster, and so has the
+    /// other scopes too. Stored tokens list these names, so the list never grows.
     pub const ALL: [Self; 8] = [
         Self::Read,
         Self::Accounts,
@@ -55,7 +58,7 @@ impl Scope {
 
     /// Each scope that a token can name.
     pub fn named() -> impl Iterator<Item = Self> {
-        Self::ALL.into_iter().chain([Self::Logins])
+        Self::ALL.into_iter().chain([Self::Logins, Self::Requests])
     }
 
     /// The name in the file of tokens and in the API.
@@ -70,12 +73,16 @@ impl Scope {
             Self::Domains => "domains",
             Self::Support => "support",
             Self::Logins => "logins",
+            Self::Requests => "requests",
         }
     }
 
     /// Whether the administrators of a domain have this scope in their domain.
     pub fn is_for_domain_admins(self) -> bool {
-        !matches!(self, Self::Content | Self::Nodes | Self::Domains)
+        !matches!(
+            self,
+            Self::Content | Self::Nodes | Self::Domains | Self::Requests
+        )
     }
 }
 

@@ -38,6 +38,8 @@ pub enum EventKind {
     Available,
     /// A client has become unavailable.
     Unavailable,
+    /// The availability, the show or the status of a client or of a published presence has changed.
+    Presence,
     /// The subscriptions between an account and a contact have changed.
     Subscription,
     /// An important stanza has arrived for a user or a client that is offline, inactive or

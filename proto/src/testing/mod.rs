@@ -61,6 +61,8 @@ pub struct World {
     time_offset: u64,
     /// Stanzas for other domains, in order.
     pub outside: Vec<Stanza>,
+    /// Answers to [`World::node_asks`] that no test has taken, in order.
+    pub node_answers: Vec<Stanza>,
     /// Notifications for APNs, FCM and Web Push, in order.
     pub pushes: Vec<crate::push::DirectPush>,
     /// Connections to other servers that were asked for, in order.
@@ -82,6 +84,9 @@ pub struct World {
     /// The open requests of sessions, oldest first.
     open_requests: Vec<(BareJid, machine::RunningRequest, machine::OpenRequest)>,
 }
+
+/// The address at which a node awaits its answers.
+const NODE: &str = "capulet.lit/muster-world";
 
 /// A connection.
 #[derive(Default)]
@@ -148,6 +153,7 @@ impl World {
             queue: QueueState::Normal,
             is_single_server: false,
             outside: vec![],
+            node_answers: Vec::new(),
             pushes: vec![],
             connects: vec![],
             features: Features::new(features),
@@ -315,6 +321,13 @@ impl World {
         self.run();
     }
 
+    /// A node sends a request for its administration. Returns the answer, if it comes at once.
+    pub fn node_asks(&mut self, request: Stanza) -> Option<Stanza> {
+        let node = jid::Jid::new(NODE).expect("the test's JID is valid");
+        self.arrives_stanza(request.with_from(node).with_id("node"));
+        self.node_answers.pop()
+    }
+
     /// Passes an input to the session of an account.
     pub fn session_input(&mut self, account: &str, input: machine::Input) {
         self.run_event(Event::Session(
@@ -474,7 +487,9 @@ impl World {
             return self.pubsub_input(node, machine::Input::Stanza(stanza));
         }
         let domain = to.domain().as_str();
-        if self.options.is_host_address(&to) {
+        if to.as_str() == NODE {
+            self.node_answers.push(stanza);
+        } else if self.options.is_host_address(&to) {
             self.events.push_back(services::event(
                 |world| &mut world.hosts,
                 &to.to_bare(),

@@ -7,6 +7,7 @@ pub mod groups;
 mod invitations;
 mod link;
 mod passwords;
+mod presence;
 mod profiles;
 mod reports;
 mod rosters;
@@ -62,8 +63,15 @@ pub static OPERATIONS: &[Operation] = operations! {
     /// Replaces the names and the mail address in a profile, and optionally the avatar.
     /// Contacts are notified.
     put "/accounts/{jid}/profile" by_path(Scope::Accounts) => profiles::set;
-    /// The presence of an account's clients.
-    get "/accounts/{jid}/presence" by_path(Scope::Read) => profiles::presence;
+    /// The presence of an account's clients, and the one that a program has published.
+    get "/accounts/{jid}/presence" by_path(Scope::Read) => presence::show as profiles::presence;
+    /// Publishes a presence for a user until an expiry, or renews it. Contacts see it beside that
+    /// of the clients. 409: the account is disabled.
+    put "/accounts/{jid}/presence" by_path(Scope::Messages) => presence::publish;
+    /// Ends the published presence of a user, if there is one.
+    delete "/accounts/{jid}/presence" by_path(Scope::Messages) => presence::withdraw;
+    /// The presence of up to 1,000 accounts. An address that fails has its own error.
+    post "/presence/query" by_handler(Scope::Read) => presence::query;
     /// Ends all sessions of an account.
     delete "/accounts/{jid}/sessions" by_path(Scope::Accounts) => accounts::end_sessions;
     /// Ends the session of one client.

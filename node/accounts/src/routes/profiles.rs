@@ -1,16 +1,12 @@
-//! The profile (XEP-0054, XEP-0292) and the presence (RFC 6121 §4) of an account.
-
-use std::cmp::Reverse;
+//! The profile (XEP-0054, XEP-0292) of an account.
 
 use actix_web::web::{Data, Json};
 use data_encoding::BASE64;
 use muster_api::addresses::PathAddress;
-use muster_api::asking::inspect;
 use muster_api::error::{ApiError, check_stanza};
 use muster_api::state::Shared;
 use muster_api::{ApiResult, Done};
 use muster_features::account::managed_profile::{self, CHARS_MAX, PhotoChange, media_type};
-use muster_features::admin::adhoc::inspection::{ClientDetails, InspectAccount};
 use muster_proto::ns;
 use muster_proto::stanza::{IqType, Stanza};
 use muster_proto::xml::el;
@@ -34,32 +30,6 @@ pub(super) struct Profile {
     /// A PNG, JPEG, GIF or WebP image in base64. An empty text removes the avatar.
     /// Default: the avatar stays.
     avatar: Option<String>,
-}
-
-#[derive(Serialize, Deserialize, ToSchema)]
-pub(super) struct Presence {
-    /// Whether contacts see the user as online.
-    #[serde(default)]
-    #[schema(required = true)]
-    available: bool,
-    /// The end of the last session, or the present time during a session, in seconds since 1970.
-    last_active: Option<u64>,
-    /// The clients with a session, the highest priority first.
-    clients: Vec<ClientPresence>,
-}
-
-#[derive(Serialize, Deserialize, ToSchema)]
-struct ClientPresence {
-    /// The resource of the client's address.
-    resource: String,
-    /// Whether the client has sent available presence.
-    available: bool,
-    /// `away`, `chat`, `dnd` or `xa`.
-    show: Option<String>,
-    /// The user's status text.
-    status: Option<String>,
-    /// From -128 to 127.
-    priority: i8,
 }
 
 pub(super) async fn show(
@@ -130,28 +100,4 @@ pub(super) async fn set(
             .await?,
     )?;
     Ok(Json(Done {}))
-}
-
-pub(super) async fn presence(
-    shared: Data<Shared>,
-    PathAddress(jid): PathAddress,
-) -> ApiResult<Presence> {
-    let (system, users) = users(&shared)?;
-    let mut details = inspect::<InspectAccount>(&system, &users.existing(&jid).await?).await?;
-    details
-        .clients
-        .sort_by_key(|client| Reverse((client.available, client.priority)));
-
-    let client = |client: ClientDetails| ClientPresence {
-        resource: client.resource,
-        available: client.available,
-        show: client.show,
-        status: client.status,
-        priority: client.priority,
-    };
-    Ok(Json(Presence {
-        available: details.clients.iter().any(|client| client.available),
-        last_active: details.last_active,
-        clients: details.clients.into_iter().map(client).collect(),
-    }))
 }

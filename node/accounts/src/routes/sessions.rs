@@ -284,9 +284,7 @@ fn wrong_credentials() -> ApiError {
 }
 
 fn describe_session(caller: &Caller, shared: &Shared, listener: &HttpListener) -> Session {
-    let scopes = Scope::ALL
-        .into_iter()
-        .filter(|scope| caller.has_scope(*scope));
+    let scopes = Scope::named().filter(|scope| caller.has_scope(*scope));
     Session {
         name: caller.name().to_owned(),
         scopes: scopes.map(|scope| scope.name().to_owned()).collect(),

@@ -87,8 +87,7 @@ impl Message {
         texts.into_iter().chain(id).cloned().collect()
     }
 
-    /// The stanza without addresses. The reader of client streams checks it, and removes
-    /// internal elements.
+    /// The stanza without addresses.
     fn to_stanza(&self, default: MessageType, options: &Options) -> Result<Stanza, ApiError> {
         let kind = match self
             .kind
@@ -110,29 +109,48 @@ impl Message {
             }
         }
         let payload = self.payload.as_deref().unwrap_or_default().trim();
-        let xml = format!(
-            "<message>{}{payload}</message>",
-            String::from_utf8_lossy(&texts.inner)
-        );
-        let mut rest = xml.as_bytes();
-        let problem = match Reader::of_messages(&options.limits.xml()).read(&mut rest) {
-            Ok(Some(Event::Stanza(stanza))) if stanza.children().is_empty() => {
+        let xml = format!("{}{payload}", String::from_utf8_lossy(&texts.inner));
+        let problem = match read_children(&xml, options) {
+            Ok(stanza) if stanza.children().is_empty() => {
                 "it needs a body, a subject or a payload with an element".to_owned()
             }
-            Ok(Some(Event::Stanza(stanza))) if stanza.facts.intersects(SERVER_PAYLOADS) => {
+            Ok(stanza) if stanza.facts.intersects(SERVER_PAYLOADS) => {
                 "only the server creates carbon copies, archive results and publish-subscribe events"
                     .to_owned()
             }
-            Ok(Some(Event::Stanza(mut stanza))) if rest.is_empty() => {
+            Ok(mut stanza) => {
                 stanza.kind = kind;
                 return Ok(stanza);
             }
-            Ok(Some(Event::Skipped(_, _, error))) | Err(error) => error.to_string(),
-            Ok(_) => "the payload is not a sequence of complete XML elements".to_owned(),
+            Err(problem) => problem,
         };
         Err(ApiError::bad_request(format!(
             "the message is invalid: {problem}"
         )))
+    }
+}
+
+/// A message with these children. The reader of client streams checks them, and removes internal
+/// elements. The error describes the problem.
+pub(super) fn read_children(xml: &str, options: &Options) -> Result<Stanza, String> {
+    let xml = format!("<message>{xml}</message>");
+    let mut rest = xml.as_bytes();
+    match Reader::of_messages(&options.limits.xml()).read(&mut rest) {
+        Ok(Some(Event::Stanza(stanza))) if rest.is_empty() => Ok(stanza),
+        Ok(Some(Event::Skipped(_, _, error))) | Err(error) => Err(error.to_string()),
+        Ok(_) => Err("the payload is not a sequence of complete XML elements".to_owned()),
+    }
+}
+
+/// Refuses a receiver in a hosted domain in which the caller lacks the scope.
+pub(super) fn require_receiver(
+    caller: &Caller,
+    options: &Options,
+    to: &Jid,
+) -> Result<(), ApiError> {
+    match options.host(to.domain().as_str()) {
+        Some(_) => caller.require(Target::Domain(to.domain().as_str())),
+        None => Ok(()),
     }
 }
 
@@ -195,11 +213,7 @@ pub(super) async fn send(
     let to = message.to.any()?;
     caller.record(to.to_bare());
     let options = &*system.options();
-    let require_receiver = |to: &Jid| match options.host(to.domain().as_str()) {
-        Some(_) => caller.require(Target::Domain(to.domain().as_str())),
-        None => Ok(()),
-    };
-    require_receiver(&to)?;
+    require_receiver(&caller, options, &to)?;
     message.check_id()?;
     let is_room = options.conference(to.domain().as_str()).is_some();
     let account = match message
@@ -222,7 +236,7 @@ pub(super) async fn send(
     let stanza = message.to_stanza(kind, options)?.with_to(to.clone());
     indirect_receivers(&stanza)
         .iter()
-        .try_for_each(require_receiver)?;
+        .try_for_each(|to| require_receiver(&caller, options, to))?;
     if options.domain(to.domain().as_str()).is_some() && !(queued && account.is_some()) {
         users.existing(&to.to_bare()).await?;
     }

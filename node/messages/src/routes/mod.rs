@@ -4,6 +4,7 @@ pub mod archives;
 mod conversations;
 mod delivery_status;
 mod messages;
+mod requests;
 
 use muster_api::permission::{by_handler, by_path};
 use muster_api::{Operation, operations};
@@ -25,6 +26,9 @@ pub static OPERATIONS: &[Operation] = operations! {
     get "/accounts/{jid}/conversations" by_path(Scope::Content) => conversations::list;
     /// Marks the conversation with a user or a room as read, for all devices.
     post "/accounts/{jid}/conversations/{contact}/read" by_path(Scope::Messages) => conversations::mark_read;
+    /// Sends an XMPP request (IQ) in the name of a user, and returns its answer, also an error.
+    /// 403: the request concerns credentials, commands or archives. 504: no answer came in time.
+    post "/accounts/{jid}/requests" by_path(Scope::Requests) => requests::send;
     /// Sets the subject of a room.
     put "/rooms/{jid}/subject" by_path(Scope::Rooms) => messages::set_subject;
     /// Retracts one message and its corrections for all occupants (XEP-0425). 409: the room is

@@ -21,8 +21,8 @@ use crate::cluster_settings::{self, SettingList};
 pub(super) struct NewToken {
     /// Letters, digits, - and _. The audit log shows this name.
     name: String,
-    /// Some of `read`, `accounts`, `logins`, `rooms`, `messages`, `content`, `nodes`, `domains` and
-    /// `support`, or `all`.
+    /// Some of `read`, `accounts`, `logins`, `rooms`, `messages`, `content`, `nodes`, `domains`,
+    /// `support` and `requests`, or `all`.
     scopes: Vec<String>,
     /// Limits the token to this domain and its rooms. Default: all domains.
     domain: Option<String>,

@@ -19,15 +19,15 @@ const USERS: usize = 12;
 /// The number of messages that each user sends before the kill, and again after it.
 const MESSAGES: usize = 5;
 
-struct Server {
-    process: Process,
+pub(super) struct Server {
+    pub(super) process: Process,
     config: Config,
     _directory: tempfile::TempDir,
 }
 
 impl Server {
     /// Starts a node of the cluster, and waits until it is ready.
-    fn start(cluster: &Cluster, number: usize) -> Self {
+    pub(super) fn start(cluster: &Cluster, number: usize) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("muster.toml");
         let log = directory.path().join("log");
@@ -71,7 +71,7 @@ impl Server {
             .address
     }
 
-    fn call(&self, method: &str, path: &str, body: &str) -> Value {
+    pub(super) fn call(&self, method: &str, path: &str, body: &str) -> Value {
         let token = std::fs::read_to_string(self.config.admin_token_file()).unwrap();
         let request = ureq::http::Request::builder()
             .method(method)
@@ -87,7 +87,7 @@ impl Server {
     }
 
     /// Waits until this number of nodes is up, and no slot moves.
-    fn wait_for_nodes(&self, count: usize) {
+    pub(super) fn wait_for_nodes(&self, count: usize) {
         let is_reached = |status: &Value| {
             let nodes = status["nodes"].as_array().into_iter().flatten();
             nodes.filter(|node| node["state"] == "up").count() == count
@@ -96,7 +96,7 @@ impl Server {
         poll_until("the nodes", || self.call("GET", "/cluster", ""), is_reached);
     }
 
-    fn log_in(&self, user: usize) -> Client {
+    pub(super) fn log_in(&self, user: usize) -> Client {
         let mut client = Client::connect(self.address(Kind::Client));
         client.authenticate(&format!("user{user}"), "capulet.lit", PASSWORD);
         client

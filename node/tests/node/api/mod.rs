@@ -2,6 +2,7 @@
 //! authorised requests get one.
 
 mod account_page;
+mod as_user;
 mod back_end;
 mod billing;
 mod content;

@@ -282,6 +282,18 @@ const OTHERS: &[(&str, &str, &str)] = &[
     ),
     ("GET /accounts/{jid}/profile", "user2@capulet.lit", READERS),
     ("GET /accounts/{jid}/presence", "user2@capulet.lit", READERS),
+    (
+        "PUT /accounts/{jid}/presence {}",
+        "user2@capulet.lit",
+        "capulet appointed messages",
+    ),
+    (
+        "DELETE /accounts/{jid}/presence",
+        "user2@capulet.lit",
+        "capulet appointed messages",
+    ),
+    (r#"POST /presence/query {"accounts":[]}"#, "", ALL_READERS),
+    ("POST /accounts/{jid}/requests {}", "user2@capulet.lit", ""),
     (SEND_TO, HALL, "capulet appointed messages"),
     (
         "DELETE /rooms/{jid}/archive",

@@ -237,8 +237,11 @@ fn insufficient_scopes(route: &Route<'_>) -> Vec<String> {
     };
     if route.scopes == ["all"] {
         Vec::from(all.map(|scope| without(&[scope])))
-    } else {
+    } else if route.scopes.iter().any(|it| all.contains(it)) {
         vec![without(&route.scopes)]
+    } else {
+        // A token with the whole of `Scope::ALL` has every other scope too.
+        Vec::from(all.map(|scope| without(&[&[scope], &route.scopes[..]].concat())))
     }
 }
 

@@ -67,6 +67,8 @@ const SIZES: &[Limit] = &[
     (AFFILIATION, 2_048, "reason", |_, n| json!({ "jid": "1@b.test", "affiliation": "outcast", "reason": text(n) })),
     ("POST /traces", 3_600, "3600 seconds", |_, n| json!({ "jid": USER, "seconds": n })),
     ("PUT /accounts/{jid}/profile", 256, "256 characters", |_, n| json!({ "name": text(n) })),
+    ("PUT /accounts/{jid}/presence", 1_000, "1000 characters", |_, n| json!({ "status": text(n) })),
+    ("POST /presence/query", 1_000, "1000 accounts", |_, n| json!({ "accounts": names(n, "@a.test") })),
     ("PUT /rooms/{jid}/subject", 65_536, "65536", |_, n| padded(n, |subject| json!({ "subject": subject }))),
     ("PUT /rules", 2_000, "2000 rules", |_, n| json!({ "rules": Value::from_iter(names(n, "").iter().map(|name| json!({ "name": name, "from": ["b.test"], "action": "drop" }))) })),
     ("POST /messages", 65_536, "65536", |_, n| padded(n, |body| json!({ "to": USER, "body": body }))),

@@ -255,7 +255,7 @@ fn incoming(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
 fn list(cx: &mut Cx<'_, '_>, iq: &Stanza) -> IqAnswer {
     match cx.sid.filter(|_| is_own(cx, iq)) {
         Some(sid) => cx.change_client::<WantsPushes>(sid, &()),
-        None if cx.step.options.is_node_request(iq) => {}
+        None if is_own(cx, iq) || cx.step.options.is_node_request(iq) => {}
         None => return IqAnswer::Error(Condition::Forbidden.into()),
     }
     let blocked = cx

@@ -1,5 +1,6 @@
 //! Events, journals and legal holds.
 
+mod presence;
 mod shares;
 mod texts;
 

@@ -4,17 +4,21 @@
 //! An account stores the sessions that still owe such an event, in the batch of their events. After
 //! its load, it ends the stored sessions that it does not have. The owner of a slot finds the other
 //! accounts in [`ANNOUNCED`].
+//!
+//! The event `presence` has the same promise, also for a published presence.
 
 use std::collections::BTreeMap;
 
 use jid::BareJid;
 use serde::{Deserialize, Serialize};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::{EventKind, is_wanted, prepare};
 use crate::entities::hooks::{Cx, State};
 use crate::entities::machine::SessionId;
+use crate::entities::session::published_presence::RESOURCE;
 use crate::entities::session::{Change, sleeping};
+use crate::stanza::{Kind, PresenceType, Stanza};
 use crate::store::Write;
 use crate::store::catalogue::Damaged;
 
@@ -25,6 +29,9 @@ crate::store::table! {
     owner: Cluster, removal: Keep, moved: No, readers: None, damaged: Skip, flags: [Paged, Unordered];
 }
 
+/// The published presence among the [`AnnouncedSessions`]. No session has this number.
+const PUBLISHED: SessionId = SessionId(0);
+
 /// The sessions of an account that owe an event, by their numbers.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct AnnouncedSessions(BTreeMap<SessionId, AnnouncedSession>);
@@ -34,7 +41,7 @@ pub(crate) struct AnnouncedSessions(BTreeMap<SessionId, AnnouncedSession>);
 pub(crate) struct AnnouncedSession {
     /// The name of the resource.
     client: String,
-    /// The session owes `unavailable`.
+    /// The session owes `unavailable`, or its last event `presence`.
     is_available: bool,
 }
 
@@ -61,13 +68,25 @@ fn announced<'a>(cx: &'a Cx<'_, '_>) -> Option<&'a BTreeMap<SessionId, Announced
 
 /// Writes an event of a session, together with the events that the session owes afterwards.
 pub(super) fn announce(cx: &mut Cx<'_, '_>, kind: EventKind, sid: SessionId, client: &str) {
-    let is_available = kind == EventKind::Available && is_wanted(cx, EventKind::Unavailable);
+    let is_available = kind == EventKind::Available
+        && (is_wanted(cx, EventKind::Unavailable) || is_wanted(cx, EventKind::Presence));
     let owes =
         is_available || kind != EventKind::Disconnected && is_wanted(cx, EventKind::Disconnected);
     let session = owes.then(|| AnnouncedSession {
         client: client.into(),
         is_available,
     });
+
+    let writes = set_announced(cx, sid, session);
+    persist_event(cx, kind, || json!({ "client": client }), writes);
+}
+
+/// Records the events that a session owes. Returns the writes for the batch of its present event.
+fn set_announced(
+    cx: &mut Cx<'_, '_>,
+    sid: SessionId,
+    session: Option<AnnouncedSession>,
+) -> Vec<Write> {
     let mut writes = vec![];
     if announced(cx).and_then(|all| all.get(&sid)) != session.as_ref() {
         let was_listed = announced(cx).is_some();
@@ -77,14 +96,26 @@ pub(super) fn announce(cx: &mut Cx<'_, '_>, kind: EventKind, sid: SessionId, cli
         writes.extend((is_listed != was_listed).then(|| index_write(account, is_listed)));
         writes.push(cx.session.features.write(account, AnnouncedSessions::NAME));
     }
-    if let Some((change, event)) = prepare(
+    writes
+}
+
+/// Persists these writes, and the event if a receiver wants it.
+fn persist_event(
+    cx: &mut Cx<'_, '_>,
+    kind: EventKind,
+    details: impl FnOnce() -> Value,
+    mut writes: Vec<Write>,
+) {
+    let session = &*cx.session;
+    let event = prepare(
         kind,
-        &cx.session.address,
-        &cx.session.features,
+        &session.address,
+        &session.features,
         |_| true,
-        || json!({ "client": client }),
+        details,
         cx.step,
-    ) {
+    );
+    if let Some((change, event)) = event {
         writes.extend(event);
         cx.commit(Change::Feature(change));
     }
@@ -93,17 +124,68 @@ pub(super) fn announce(cx: &mut Cx<'_, '_>, kind: EventKind, sid: SessionId, cli
     }
 }
 
+/// The members of the event `presence`.
+fn presence_details(client: &str, presence: &Stanza) -> Value {
+    let text = |name| presence.child_text(name).filter(|text| !text.is_empty());
+    json!({
+        "client": client,
+        "available": presence.kind == Kind::Presence(PresenceType::Available),
+        "show": text("show"),
+        "status": text("status"),
+    })
+}
+
+/// Writes the event `presence` for a broadcast, unless the presence `before` it has the same show
+/// and status.
+pub(crate) fn announce_presence(cx: &mut Cx<'_, '_>, before: Option<&Stanza>, presence: &Stanza) {
+    let client = presence.from.as_ref().and_then(|from| from.resource());
+    let client = client.map_or("", |name| name.as_str());
+    let has_receiver = is_wanted(cx, EventKind::Presence);
+
+    let mut writes = vec![];
+    if client == RESOURCE {
+        let owes = has_receiver && presence.kind == Kind::Presence(PresenceType::Available);
+        let session = owes.then(|| AnnouncedSession {
+            client: client.into(),
+            is_available: true,
+        });
+        writes = set_announced(cx, PUBLISHED, session);
+    }
+
+    let details = has_receiver.then(|| presence_details(client, presence));
+    let is_new = |new: &Value| before.is_none_or(|old| presence_details(client, old) != *new);
+    match details.filter(is_new) {
+        Some(details) => persist_event(cx, EventKind::Presence, || details, writes),
+        None if writes.is_empty() => {}
+        None => cx.step.persist(writes),
+    }
+}
+
 /// Writes the last events of the sessions that were lost with their nodes.
 pub(crate) fn end_lost(cx: &mut Cx<'_, '_>) {
+    let is_lost = |sid: SessionId| match sid {
+        PUBLISHED => cx.session.publication().is_none(),
+        sid => cx.session.resources.get(sid).is_none(),
+    };
     let lost = announced(cx)
         .into_iter()
         .flatten()
-        .filter(|(sid, _)| cx.session.resources.get(**sid).is_none());
-    for (sid, session) in lost
-        .map(|(sid, session)| (*sid, session.clone()))
-        .collect::<Vec<_>>()
-    {
+        .filter(|(sid, _)| is_lost(**sid))
+        .map(|(sid, session)| (*sid, session.clone()));
+
+    for (sid, session) in Vec::from_iter(lost) {
+        let gone = || {
+            let presence = Stanza::presence(PresenceType::Unavailable);
+            presence_details(&session.client, &presence)
+        };
+        if sid == PUBLISHED {
+            let writes = set_announced(cx, sid, None);
+            persist_event(cx, EventKind::Presence, gone, writes);
+            continue;
+        }
+
         if session.is_available {
+            persist_event(cx, EventKind::Presence, gone, vec![]);
             announce(cx, EventKind::Unavailable, sid, &session.client);
         }
         announce(cx, EventKind::Disconnected, sid, &session.client);

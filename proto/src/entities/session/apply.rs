@@ -7,8 +7,10 @@
 //! `h` is the client's count of received stanzas (XEP-0198). `anonymous` marks a guest, whose
 //! account ends with its last session.
 
+use super::published_presence::PublishedPresence;
 use super::stream_management::ExpiredResources;
 use super::{Change, Roster, Session, SubscriptionRequests};
+use crate::entities::hooks::State;
 use crate::entities::sm_queue::AckResult;
 
 impl Session {
@@ -20,15 +22,14 @@ impl Session {
                 self.sid_last = resource.sid;
                 self.resources.add(resource);
 
-                // Only an account with clients replicates the contacts that it has
-                // from shared groups.
+                // Only an online account replicates the contacts that it has from shared groups.
                 self.roster.set_online(true);
                 self.anonymous |= anonymous;
                 self.exists |= anonymous;
             }
             Change::Unbound(sid) => {
                 self.resources.remove(sid);
-                self.roster.set_online(!self.resources.is_empty());
+                self.roster.set_online(self.is_online());
                 if self.anonymous && self.resources.is_empty() {
                     self.reset();
                 }
@@ -57,7 +58,13 @@ impl Session {
                 .resources
                 .update(sid, |resource| resource.interested = true),
             Change::Archived(id) => self.last_archive_id = id,
-            Change::Feature(change) => self.features.apply(change),
+            Change::Feature(change) => {
+                let is_publication = change.name() == PublishedPresence::NAME;
+                self.features.apply(change);
+                if is_publication {
+                    self.roster.set_online(self.is_online());
+                }
+            }
             Change::ClientFeature(sid, change) => {
                 self.resources
                     .update(sid, |resource| resource.features.apply(change));

@@ -2,6 +2,7 @@
 
 use jid::{BareJid, FullJid};
 
+use super::published_presence::RESOURCE;
 use super::{Change, Resource, Session, stream_management};
 use crate::base::write_queue::QueueState;
 use crate::entities::hooks::{Event, States};
@@ -23,13 +24,14 @@ pub(super) struct BindRequest {
     pub(super) oldest: Option<u64>,
 }
 
-/// The full JID that the client requested, or a generated one.
+/// The full JID that the client requested, or a generated one. The server can override the request
+/// (RFC 6120 §7.7).
 fn choose_jid(
     account: &BareJid,
     request: Option<&str>,
     env: &Env<'_>,
 ) -> Result<FullJid, StanzaError> {
-    match request.filter(|request| !request.is_empty()) {
+    match request.filter(|request| !request.is_empty() && *request != RESOURCE) {
         Some(request) => account
             .with_resource_str(request)
             .map_err(|_| Condition::BadRequest.text("This cannot be the name of a resource.")),

@@ -164,29 +164,34 @@ impl Session {
         }
     }
 
-    /// Sends a message in the name of the account, for the HTTP API or a privileged component
-    /// (XEP-0356 §4.2). These senders have their own rate limits, so the budget of the
+    /// Sends a message or a request in the name of the account, for the HTTP API or a privileged
+    /// component (XEP-0356 §4.2). These senders have their own rate limits, so the budget of the
     /// account is not charged.
     ///
     /// # Errors
-    /// A filter has refused the message, or a queue of events for external receivers is full.
+    /// A filter has refused the stanza, or a queue of events for external receivers is full.
     pub fn send_as_account(
         &mut self,
-        mut message: Stanza,
+        mut stanza: Stanza,
         step: &mut Step<'_, Self>,
     ) -> Result<(), StanzaError> {
-        crate::entities::events::admit_sent(self, &message, step.options)?;
+        crate::entities::events::admit_sent(self, &stanza, step.options)?;
 
-        let address_kind = self.address_kind(message.to.as_ref(), step);
-        let destination = self.destination(message.to.as_ref(), step);
-
-        match filter_and_announce(&mut Cx::new(address_kind, self, None, step), &mut message) {
-            Verdict::Pass if destination == Destination::Own => self.handle_inbound(message, step),
-            Verdict::Pass => step.route(message),
-            Verdict::Drop => {}
+        let address_kind = self.address_kind(stanza.to.as_ref(), step);
+        match filter_and_announce(&mut Cx::new(address_kind, self, None, step), &mut stanza) {
+            Verdict::Pass => {}
+            Verdict::Drop => return Ok(()),
             Verdict::Refuse(error) => return Err(error),
         }
 
+        match (stanza.kind, self.destination(stanza.to.as_ref(), step)) {
+            (_, Destination::Own) => self.handle_inbound(stanza, step),
+            (_, Destination::Host(HostKind::PubSub)) if needs_service(&stanza, step) => {
+                step.route(stanza)
+            }
+            (Kind::Iq(_), Destination::Host(host)) => self.answer(host.into(), &stanza, step),
+            _ => step.route(stanza),
+        }
         Ok(())
     }
 

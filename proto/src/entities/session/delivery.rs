@@ -8,6 +8,8 @@
 
 use super::hidden_presence::is_hidden_from;
 use super::presence::is_stale_leave_confirmation;
+use super::published_presence::{PUBLISH, RESOURCE};
+use super::submission::SUBMIT;
 use super::withdrawal::left_room;
 use super::{Change, Resource, Session, repetitions};
 use crate::base::write_queue::{self, QueueState};
@@ -225,9 +227,7 @@ impl Session {
             }),
             // A node of the cluster has sent this request for its administration. No filter
             // applies, because a user can block the server's address.
-            Kind::Iq(_) if step.options.is_node_request(&stanza) => {
-                self.answer(AddressKind::Account, &stanza, step)
-            }
+            Kind::Iq(_) if step.options.is_node_request(&stanza) => self.answer_node(&stanza, step),
             Kind::Presence(_) | Kind::Iq(_) => self.filter_and_deliver(stanza, step),
         }
 
@@ -241,6 +241,15 @@ impl Session {
         }
     }
 
+    /// Answers the request of a node.
+    fn answer_node(&mut self, iq: &Stanza, step: &mut Step<'_, Self>) {
+        match iq.payload.as_ref().map(|it| (&*it.ns, &*it.name)) {
+            Some((ns::INSPECTION, SUBMIT)) => self.send_submitted(iq, step),
+            Some((ns::INSPECTION, PUBLISH)) => self.answer_publication(iq, step),
+            _ => self.answer(AddressKind::Account, iq, step),
+        }
+    }
+
     /// The result of the delivery rules for a stanza to this account.
     pub fn delivery_decision(&self, stanza: &Stanza) -> DeliveryDecision {
         let name = stanza
@@ -248,6 +257,9 @@ impl Session {
             .as_ref()
             .and_then(|to| to.resource())
             .map(|resource| resource.as_str());
+        // A contact can write to the sender of the published presence, which stands for the account.
+        let name =
+            name.filter(|name| *name != RESOURCE || !matches!(stanza.kind, Kind::Message(_)));
         // An error for a message of the user is delivered like a chat message (`bounces.rs`).
         let kind = self.delivery_kind(stanza);
         match name.and_then(|name| self.resources.named(name)) {
@@ -390,6 +402,7 @@ impl Session {
             DeliveryDecision::Drop => {
                 // An IQ answer can belong to a request that the server has sent for the account.
                 self.handle_response(&stanza, step);
+                self.relay_answer(&stanza, step);
                 Some(vec![])
             }
             DeliveryDecision::Server => {

@@ -18,7 +18,8 @@ use crate::model::accounts::stored;
 use crate::model::maintenance;
 use crate::model::options::Options;
 use crate::model::push::REGISTRATIONS;
-use crate::stanza::{Kind, PresenceType, Stanza};
+use crate::ns;
+use crate::stanza::{IqType, Kind, PresenceType, Stanza};
 use crate::store::{Query, Reply};
 
 /// The part of an account that suffices for some stanzas. Each of them is an
@@ -30,8 +31,21 @@ pub struct Excerpt {
     has_roster: bool,
 }
 
+/// The child of a node's request for the details of an account, if the node uses only the presence.
+/// An excerpt then answers.
+pub const PRESENCE_ONLY: &str = "presence-only";
+
+/// Whether the stanza is a request with [`PRESENCE_ONLY`].
+pub(super) fn is_presence_query(stanza: &Stanza) -> bool {
+    let payload = stanza.payload.as_ref();
+    stanza.kind == Kind::Iq(IqType::Get)
+        && payload.is_some_and(|it| *it.ns == *ns::INSPECTION && *it.name == *"account")
+        && stanza.tags(PRESENCE_ONLY).next().is_some()
+}
+
+/// Whether a contact or a node asks for the presence.
 fn is_probe(stanza: &Stanza) -> bool {
-    stanza.kind == Kind::Presence(PresenceType::Probe)
+    stanza.kind == Kind::Presence(PresenceType::Probe) || is_presence_query(stanza)
 }
 
 impl Excerpt {

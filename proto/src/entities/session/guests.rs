@@ -74,7 +74,7 @@ impl Session {
 }
 
 /// The addresses to which this server would write because of a stanza: invited users, new members
-/// of a room, and push services.
+/// and subscribers of a room, and push services.
 ///
 /// `restrict_guest` checks them too, so that a guest cannot reach another server through a room or
 /// a push registration.
@@ -87,7 +87,7 @@ pub fn indirect_receivers(stanza: &Stanza) -> Vec<Jid> {
         let attribute = match (element.name(), &*element.ns()) {
             ("invite" | "decline", ns::MUC_USER) => "to",
             ("item", ns::MUC_ADMIN) if element.attr("affiliation") == Some("member") => "jid",
-            ("enable", ns::PUSH) => "jid",
+            ("enable", ns::PUSH) | ("subscribe", ns::MUCSUB) => "jid",
             _ => return None,
         };
         Jid::new(element.attr(attribute)?).ok()

@@ -35,6 +35,7 @@ mod offline_delivery;
 mod pacing;
 mod preapproval;
 mod presence;
+pub mod published_presence;
 mod queued_messages;
 mod removal;
 pub mod repetitions;
@@ -50,6 +51,7 @@ pub(crate) mod stored_copies;
 pub mod strangers;
 pub mod stream_management;
 pub mod submission;
+pub mod submitted_requests;
 mod subscribed_archives;
 pub(crate) mod subscribed_rooms;
 mod subscribing;
@@ -87,7 +89,7 @@ use stream_management::ExpiredResources;
 
 pub use crate::entities::machine::SmEvent;
 pub use erasure::erasure_writes;
-pub use excerpt::Excerpt;
+pub use excerpt::{Excerpt, PRESENCE_ONLY};
 pub use guests::indirect_receivers;
 pub use negotiation::manage;
 pub use offline::Offline;
@@ -215,10 +217,12 @@ pub(crate) fn state_kinds() -> Vec<StateKind> {
         StateKind::of::<daily_quota::DailyUsage>(),
         StateKind::of::<negotiation::ReadsArchive>(),
         StateKind::of::<pacing::DeferredWork>(),
+        StateKind::of::<published_presence::PublishedPresence>(),
         StateKind::of::<rules::SeparatedContacts>(),
         StateKind::of::<stored_copies::StoredCopies>(),
         StateKind::of::<strangers::OfflineSenders>(),
         StateKind::of::<submission::RefusedSubmissions>(),
+        StateKind::of::<submitted_requests::PendingRequests>(),
         StateKind::of::<subscribed_rooms::Behind>(),
         StateKind::of::<subscribed_rooms::SubscribedRooms>(),
         StateKind::of::<suspension::Disabled>(),
@@ -537,6 +541,8 @@ impl Machine for Session {
     fn on_timer(&mut self, step: &mut Step<'_, Self>) {
         let first = step.out.effects.len();
         self.expire_all(step);
+        self.expire_publication(step);
+        self.expire_submitted(step);
         self.store_daily_usage(step);
         self.retry_delivery(step);
         self.store_due_copies(step);

@@ -3,7 +3,8 @@
 use jid::{FullJid, Jid};
 
 use super::subscription::Verb;
-use super::{Change, ProbeScope, Resource, Session};
+use super::{Change, ProbeScope, Session};
+use crate::entities::events::sessions::announce_presence;
 use crate::entities::hooks::{Cx, Event, Filter};
 use crate::entities::machine::{Effect, Env, LostAddresses, Machine, SessionId, Step};
 use crate::model::classify::classify;
@@ -64,10 +65,9 @@ impl Session {
     /// Initial presence and its updates (§4.2, §4.4).
     fn broadcast_available(&mut self, sid: SessionId, stanza: Stanza, step: &mut Step<'_, Self>) {
         let priority = priority(&stanza);
-        let is_initial = self
-            .resources
-            .get(sid)
-            .is_some_and(|resource| !resource.is_available());
+        let resource = self.resources.get(sid);
+        let is_initial = resource.is_some_and(|resource| !resource.is_available());
+        let before = resource.and_then(|resource| resource.presence.clone());
         let took_messages = self.takes_messages();
 
         self.commit(
@@ -98,6 +98,7 @@ impl Session {
 
             self.notify_features(Some(sid), &Event::Available(&stanza), step);
         }
+        announce_presence(&mut Cx::of_account(self, step), before.as_ref(), &stanza);
 
         // With this presence or priority, the client may now take the stored messages.
         self.deliver_offline(step);
@@ -182,6 +183,7 @@ impl Session {
         // Without an available client of its own it needs no such record.
         self.forget_shown(step);
         if was_available {
+            announce_presence(&mut Cx::of_account(self, step), None, stanza);
             self.notify_features(Some(sid), &Event::Unavailable(stanza), step);
         }
     }
@@ -244,16 +246,8 @@ impl Session {
             return step.route(no.with_to(from.to_bare()));
         }
 
-        let asked = |resource: &&Resource| {
-            to.resource()
-                .is_none_or(|name| resource.jid.resource() == name)
-        };
-        let mut presences: Vec<_> = self
-            .resources
-            .available()
-            .filter(asked)
-            .filter_map(|resource| resource.presence.clone())
-            .collect();
+        let asked = |presence: &&Stanza| to.is_bare() || presence.from.as_ref() == Some(to);
+        let mut presences: Vec<_> = self.presences().filter(asked).cloned().collect();
         if presences.is_empty() {
             presences.push(Stanza::presence(PresenceType::Unavailable).with_from(to.clone()));
         }
@@ -285,7 +279,7 @@ impl Session {
         }
     }
 
-    /// Sends a contact the presence of all available resources. This follows a new subscription
+    /// Sends a contact all presences of the user. This follows a new subscription
     /// (§3.1.5), or another change that lets the contact see the user, such as the end of a block.
     /// The caller checks the subscription.
     ///
@@ -297,22 +291,31 @@ impl Session {
             return;
         }
 
-        for presence in self
-            .resources
-            .available()
-            .filter_map(|resource| resource.presence.clone())
-        {
-            self.route_presence(presence.with_to(contact.clone()), step);
+        for presence in self.presences() {
+            self.route_presence(presence.clone().with_to(contact.clone()), step);
         }
     }
 
     /// Sends a contact unavailable presence for all resources, after the end of a
     /// subscription (§3.2.2).
     pub fn send_unavailable_to(&self, contact: &Jid, step: &mut Step<'_, Self>) {
-        for resource in self.resources.available() {
-            let gone = Stanza::presence(PresenceType::Unavailable).with_from(resource.jid.clone());
+        for gone in self.unavailable_presences() {
             step.route(gone.with_to(contact.clone()));
         }
+    }
+
+    /// The presences that contacts see: those of the available resources, and the published one.
+    pub(super) fn presences(&self) -> impl Iterator<Item = &Stanza> {
+        let of_clients = self.resources.iter().filter_map(|it| it.presence.as_ref());
+        of_clients.chain(self.publication().map(|it| &it.presence))
+    }
+
+    /// The stanzas that end the [`Self::presences`] for a contact.
+    pub(super) fn unavailable_presences(&self) -> impl Iterator<Item = Stanza> {
+        let senders = self
+            .presences()
+            .filter_map(|presence| presence.from.clone());
+        senders.map(|from| Stanza::presence(PresenceType::Unavailable).with_from(from))
     }
 
     /// The contacts that are subscribed to the user's presence.
@@ -367,12 +370,8 @@ impl Session {
             return;
         };
 
-        let others: Vec<_> = self
-            .resources
-            .available()
-            .filter(|resource| resource.sid != sid)
-            .filter_map(|resource| resource.presence.clone())
-            .collect();
+        let is_other = |presence: &&Stanza| presence.from.as_ref().is_some_and(|from| me != *from);
+        let others: Vec<_> = self.presences().filter(is_other).cloned().collect();
 
         for presence in others {
             self.deliver(sid, presence.with_to(me.clone()), step);

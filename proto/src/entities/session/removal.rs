@@ -108,6 +108,7 @@ impl Session {
 
             self.end(sid, reason.clone(), step);
         }
+        self.end_publication(step);
     }
 
     /// Ends all sessions if the domain is suspended or removed. Tokens and push registrations stay.
@@ -136,6 +137,7 @@ impl Session {
                 step,
             );
         }
+        self.end_publication(step);
 
         self.notify_features(None, &Event::Evicted(None), step);
     }
@@ -221,6 +223,7 @@ impl Session {
             self.refuse_deferred(sid, step);
             self.end(sid, reason.clone(), step);
         }
+        self.end_publication(step);
 
         let mut cancellations = vec![];
         let mut holders = vec![];

@@ -69,9 +69,9 @@ impl Session {
             return;
         }
 
-        // Without clients and waiting probes nobody must be told, so the roster takes the new lists
+        // An offline account without waiting probes tells nobody, so the roster takes the new lists
         // at once. They are not replicated.
-        if self.resources.is_empty() && self.transient.groups.early.is_none() {
+        if !self.is_online() && self.transient.groups.early.is_none() {
             self.transient.groups.generation = generation;
             return self
                 .roster
@@ -100,7 +100,7 @@ impl Session {
         self.transient.groups.due = None;
 
         let lists = step.options.visible_groups(&self.address);
-        if self.resources.is_empty() {
+        if !self.is_online() {
             self.roster.share_offline(&self.address, lists);
             return self.release_early_probes(step);
         }
@@ -110,10 +110,8 @@ impl Session {
         // `updates` is `None` if the lists are unchanged. `differences` gives each changed contact
         // with its item before the change.
         if let Some(updates) = self.roster.updates(&lists) {
-            let is_watched = self
-                .resources
-                .iter()
-                .any(|client| client.interested || client.is_available());
+            let is_watched = self.presences().next().is_some()
+                || self.resources.iter().any(|client| client.interested);
             let changed = if is_watched {
                 self.roster.differences(&self.address, &lists)
             } else {
@@ -158,8 +156,7 @@ impl Session {
     }
 
     pub(super) fn send_unavailable_to_all(&self, contacts: Vec<Jid>, step: &mut Step<'_, Self>) {
-        for client in self.resources.available() {
-            let gone = Stanza::presence(PresenceType::Unavailable).with_from(client.jid.clone());
+        for gone in self.unavailable_presences() {
             self.fan_out_presence(&gone, contacts.clone(), step);
         }
     }

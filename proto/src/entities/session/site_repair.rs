@@ -90,6 +90,11 @@ impl State for SkippedProbes {
     }
 }
 
+/// Whether the address belongs to an account, and not to a room, whose home is that site.
+fn is_account_at(address: &Jid, site: SiteId, env: &Env<'_>) -> bool {
+    is_local(&address.to_bare(), env.options) && env.options.is_at(address, site)
+}
+
 pub(super) fn state_kinds() -> [StateKind; 4] {
     [
         StateKind::of::<JoinedRooms>(),
@@ -197,6 +202,9 @@ impl Session {
                 for client in self.resources.iter() {
                     self.refresh(client, site, step);
                 }
+                if let Some(publication) = self.publication() {
+                    self.refresh_broadcast(&publication.presence, site, step);
+                }
                 self.notify_features(None, &Event::SiteRefresh(site), step);
             }
             RepairStep::Probe => self.send_skipped_probes(site, step),
@@ -230,26 +238,26 @@ impl Session {
         }
     }
 
+    /// Sends a presence to the subscribers at that site again.
+    fn refresh_broadcast(&self, presence: &Stanza, site: SiteId, step: &mut Step<'_, Self>) {
+        let mut subscribers = self.presence_subscribers(step);
+        subscribers.retain(|to| is_account_at(to, site, step));
+        self.fan_out_presence(presence, subscribers, step);
+    }
+
     /// Sends the presence of a client to its receivers at that site again, and
     /// checks its rooms there.
     fn refresh(&self, client: &Resource, site: SiteId, step: &mut Step<'_, Self>) {
         let env = step.env;
-        let options = step.options;
-        // `is_local` means an account of a hosted domain, at whichever site. So
-        // this excludes rooms.
-        let is_there = |to: &Jid| is_local(&to.to_bare(), options) && options.is_at(to, site);
-
         if let Some(presence) = &client.presence {
-            let mut subscribers = self.presence_subscribers(step);
-            subscribers.retain(is_there);
-            self.fan_out_presence(presence, subscribers, step);
+            self.refresh_broadcast(presence, site, step);
         }
 
         let is_visible = |to: &&Jid| !self.hides_presence(&to.to_bare(), &env);
         for to in client
             .directed
             .iter()
-            .filter(|to| is_there(to))
+            .filter(|to| is_account_at(to, site, &env))
             .filter(is_visible)
         {
             let xml = client

@@ -12,6 +12,7 @@
 use std::collections::VecDeque;
 
 use jid::{BareJid, FullJid, Jid};
+use minidom::Element;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -24,8 +25,8 @@ use crate::ns;
 use crate::stanza::{Condition, Kind, MessageType, Stanza, Trace};
 use crate::xml::{Build, el};
 
-/// The internal child of an envelope. Its attributes are the receiver and the type of the message.
-const SUBMIT: &str = "submit";
+/// The internal child of an envelope. Its attributes include the receiver.
+pub(super) const SUBMIT: &str = "submit";
 /// The number of refused messages that an account remembers. Its entity keeps equally
 /// many idempotency keys.
 const REFUSED_MAX: usize = 4_096;
@@ -64,13 +65,30 @@ pub fn envelope(account: &BareJid, mut message: Stanza) -> Stanza {
         .with_to(account.clone())
 }
 
+/// The head of an envelope, and its content as a stanza to the receiver.
+pub(super) fn unpack(envelope: &Stanza, env: &Env<'_>) -> Option<(Element, Stanza)> {
+    let mut children = envelope.children();
+    let position = children.iter().position(|it| it.is(SUBMIT, ns::INSPECTION));
+    let head = children.remove(position?);
+    let to = Jid::stored(head.attr("to")?).ok()?;
+    // The receiver's domain may spell a non-ASCII name differently. Routing needs that spelling.
+    let to = env.options.respelled(&to).unwrap_or(to);
+
+    let mut stanza = envelope.clone().with_to(to);
+    stanza.set_children(&children);
+    Some((head, stanza))
+}
+
 impl Session {
-    /// The message in an [`envelope`], with its sender. `None`: the stanza is no
-    /// envelope of this account.
+    /// The message in an [`envelope`] or the [submitted request](super::submitted_requests), with
+    /// its sender. `None`: the stanza is no envelope of this account.
     ///
-    /// The sender is the bare address of the account. For a room it is a device of the user that is
-    /// in that room, if there is one.
+    /// The sender of a message is the bare address of the account. For a room it is a device of
+    /// the user that is in that room, if there is one.
     pub fn submitted(&self, stanza: &Stanza, env: &Env<'_>) -> Option<Stanza> {
+        if env.options.is_node_request(stanza) {
+            return Some(self.submitted_request(stanza, env)?.0);
+        }
         if !stanza.trace.is_awaited()
             || stanza.is_answer()
             || *stanza.from.as_ref()? != self.address
@@ -78,19 +96,8 @@ impl Session {
             return None;
         }
 
-        let head = stanza.child(SUBMIT, ns::INSPECTION)?;
-        let mut message = stanza.clone();
-        let to = Jid::stored(head.attr("to")?).ok()?;
-        // The receiver's domain may spell a non-ASCII name differently. Routing
-        // needs that spelling.
-        let to = env.options.respelled(&to).unwrap_or(to);
-
-        message.set_children(
-            stanza
-                .children()
-                .iter()
-                .filter(|child| !child.is(SUBMIT, ns::INSPECTION)),
-        );
+        let (head, mut message) = unpack(stanza, env)?;
+        let to = message.to.clone()?;
         message.kind = Kind::parse("message", head.attr("type"))?;
 
         let is_for_room = message.kind == Kind::Message(MessageType::Groupchat)
@@ -99,7 +106,7 @@ impl Session {
             message.from = Some(device.into());
         }
 
-        Some(message.with_to(to))
+        Some(message)
     }
 
     /// The newest client that is in a room, or else a device that

@@ -8,6 +8,7 @@
 
 use jid::Jid;
 
+use super::excerpt::is_presence_query;
 use crate::entities::events::is_wanted_offline;
 use crate::entities::pubsub::last;
 use crate::model::mucsub::Link;
@@ -26,7 +27,8 @@ pub enum Unloaded {
     Load,
     /// The stanza needs no stored data. An account without clients gives this answer, or none.
     Skip(Option<Stanza>),
-    /// The stanza is a probe, which an [`Excerpt`](super::Excerpt) can usually answer.
+    /// The stanza is a probe, or a node's query of the presence. An [`Excerpt`](super::Excerpt) can
+    /// usually answer it.
     Probe,
     /// The stanza can only cause push notifications. An [`Excerpt`](super::Excerpt) tells whether
     /// the account has a registration for them.
@@ -46,6 +48,7 @@ impl Unloaded {
             Some(HostKind::Users) if from.node().is_some() => {
                 Self::of_user(stanza, from, to, options)
             }
+            Some(HostKind::Users) if is_presence_query(stanza) => Self::Probe,
             Some(HostKind::PubSub) if is_event(stanza) && !is_wanted_offline(stanza, options) => {
                 Self::Skip(None)
             }

@@ -149,9 +149,11 @@ impl Receiver {
             {
                 self.has_any(&[EventKind::Account])
             }
-            Kind::Presence(PresenceType::Available) if stanza.to.is_none() => {
-                self.has_any(&[EventKind::Available, EventKind::Unavailable])
-            }
+            Kind::Presence(PresenceType::Available) if stanza.to.is_none() => self.has_any(&[
+                EventKind::Available,
+                EventKind::Unavailable,
+                EventKind::Presence,
+            ]),
             Kind::Presence(PresenceType::Subscribe | PresenceType::Subscribed) => {
                 self.has_any(&[EventKind::Subscription])
             }

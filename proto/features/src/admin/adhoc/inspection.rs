@@ -10,9 +10,10 @@ use muster_proto::machine::{Clocks, Incarnation};
 use muster_proto::ns;
 use muster_proto::room;
 use muster_proto::room::inspection::RoomDetails;
-use muster_proto::session::Resource;
+use muster_proto::session::published_presence::Publication;
+use muster_proto::session::{PRESENCE_ONLY, Resource};
 use muster_proto::stanza::{Condition, IqType, Kind, Stanza};
-use muster_proto::xml::el;
+use muster_proto::xml::{Build, el};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -54,6 +55,20 @@ impl Inspection for InspectAccount {
     type Response = AccountDetails;
 }
 
+/// As [`InspectAccount`], but an offline account is not loaded. So only the members about the
+/// presence are valid.
+pub struct InspectPresence;
+
+impl Inspection for InspectPresence {
+    const NAME: &'static str = InspectAccount::NAME;
+    type Response = AccountDetails;
+
+    fn request(to: &BareJid) -> Stanza {
+        let payload = el(Self::NAME, ns::INSPECTION).child(el(PRESENCE_ONLY, ns::INSPECTION));
+        Stanza::iq(IqType::Get, "", Some(&payload)).with_to(to.clone())
+    }
+}
+
 /// Asks a room for its [`RoomDetails`].
 pub struct InspectRoom;
 
@@ -73,6 +88,22 @@ pub struct AccountDetails {
     pub last_active: Option<u64>,
     /// The bound clients.
     pub clients: Vec<ClientDetails>,
+    /// The presence that a program has published.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub published: Option<PublicationDetails>,
+}
+
+/// A published presence.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct PublicationDetails {
+    /// Its `<show/>`.
+    pub show: Option<String>,
+    /// Its `<status/>`.
+    pub status: Option<String>,
+    /// Its priority.
+    pub priority: i8,
+    /// Its end, in seconds since 1970.
+    pub expires: u64,
 }
 
 /// A bound client of an account.
@@ -143,8 +174,24 @@ fn account(cx: &mut Cx<'_, '_>, iq: &Stanza) -> IqAnswer {
             .iter()
             .map(|it| client(it, cx.step.clocks()))
             .collect(),
+        published: session
+            .publication()
+            .map(|it| publication(it, cx.step.clocks())),
     };
     IqAnswer::Result(Some(room::payload(InspectAccount::NAME, &json!(details))))
+}
+
+fn publication(
+    Publication { presence, until }: &Publication,
+    clocks: Clocks,
+) -> PublicationDetails {
+    let priority = presence.child_text("priority");
+    PublicationDetails {
+        show: presence.child_text("show"),
+        status: presence.child_text("status"),
+        priority: priority.and_then(|it| it.parse().ok()).unwrap_or_default(),
+        expires: clocks.date_of(*until).0 / 1_000,
+    }
 }
 
 fn client(resource: &Resource, clocks: Clocks) -> ClientDetails {

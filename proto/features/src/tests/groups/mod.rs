@@ -3,6 +3,7 @@
 mod contacts;
 mod excerpts;
 mod operations;
+mod published_presence;
 mod rooms;
 mod rules;
 

@@ -60,9 +60,11 @@ impl Session {
         iq: &Stanza,
         step: &mut Step<'_, Self>,
     ) {
-        // §2.3.3: only the account's clients, privileged components and the server (for
+        // §2.3.3: only the user, privileged components and the server (for
         // administrators) may read or change the roster.
         let sid = self.resources.sid_of(iq.from.as_ref());
+        // The API sends the requests of a user from the bare address.
+        let is_user = sid.is_some() || iq.from.as_ref().is_some_and(|from| *from == self.address);
         let is_server = self.exists
             && iq
                 .from
@@ -71,7 +73,7 @@ impl Session {
         let rights = step.options.component_rights(iq.from.as_ref());
         let is_privileged =
             self.exists && rights.is_some_and(|rights| rights.rosters.allows(iq.kind));
-        if sid.is_none() && !is_server && !is_privileged {
+        if !is_user && !is_server && !is_privileged {
             let text = "Only its owner may see or change a contact list.";
             return step.refuse(iq, Condition::Forbidden.text(text));
         }

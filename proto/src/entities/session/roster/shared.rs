@@ -225,8 +225,8 @@ impl Roster {
     /// Applies a change of the shared contacts.
     ///
     /// The indices in `updates` refer to the replicated lists in `self.shared`.
-    /// `Session::follow_groups` computes updates only while the account has a client. Binding a
-    /// client calls `set_online(true)`, which drops the offline lists, so no index refers to them.
+    /// `Session::follow_groups` computes updates only while the account is online. Coming
+    /// online calls `set_online(true)`, which drops the offline lists, so no index refers to them.
     pub(in crate::entities::session) fn share(&mut self, own: &BareJid, updates: Vec<ListUpdate>) {
         let old = self
             .shared
@@ -251,8 +251,8 @@ impl Roster {
         self.offline.0 = SharedContacts::of(own, lists);
     }
 
-    /// Only an account with clients replicates its shared contacts, because its next owner must
-    /// know what the clients have.
+    /// Only an online account replicates its shared contacts, because its next owner must know
+    /// what the clients have, and who sees the user.
     pub(in crate::entities::session) fn set_online(&mut self, is_online: bool) {
         self.offline.0 = if is_online {
             None
