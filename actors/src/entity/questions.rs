@@ -1,5 +1,5 @@
 //! Holds an input while a [filter](muster_proto::rules::ask) or the
-//! [archive](super::archive_lookup) decides on its message. Later inputs of the same
+//! [archive](super::archive_lookup) decides on its stanza. Later inputs of the same
 //! sender wait behind it.
 //!
 //! A held input counts as still in the mailbox: nothing is changed, replicated or acknowledged. So
@@ -90,7 +90,7 @@ struct HeldInput {
     answered: Input,
     /// See [`identity`].
     identity: u64,
-    /// The names of the asked filters.
+    /// The keys of the questions to filters so far.
     asked: Vec<String>,
     /// Whether the archive has an equal message. `None`: it has not answered.
     is_archived: Option<bool>,
@@ -107,10 +107,10 @@ impl HeldInput {
         open: &mut Shares,
         context: &Arc<NodeContext>,
     ) -> Option<(ShareKey, impl Future<Output = FilterAnswer> + use<>)> {
-        self.asked.push(question.filter.clone());
+        self.asked.push(question.key());
 
         let from = question
-            .message
+            .stanza
             .from
             .as_ref()
             .map_or("", |from| from.as_bare_str());
@@ -119,7 +119,7 @@ impl HeldInput {
         // `is_open` stays `false`.
         if !open.admits(share, OPEN_MAX) {
             RefusalCause::Filter.report(&question.filter);
-            self.apply_answer(&FilterAnswer::Unavailable, context);
+            self.apply_answer(&question, &FilterAnswer::Unavailable, context);
             return None;
         }
 
@@ -136,11 +136,11 @@ impl HeldInput {
         Some((share, answer))
     }
 
-    /// Writes a filter's answer into the message. A refusal or a drop only adds a mark to it, on
-    /// which the later step acts.
-    fn apply_answer(&mut self, answer: &FilterAnswer, context: &NodeContext) {
-        if let Some(message) = input::stanza_mut(&mut self.answered) {
-            answer.apply(message, &context.options.load().limits.xml());
+    /// Writes a filter's answer into the stanza. A refusal, a drop or a result only adds a mark to
+    /// it, on which the later step acts.
+    fn apply_answer(&mut self, question: &Question, answer: &FilterAnswer, context: &NodeContext) {
+        if let Some(stanza) = input::stanza_mut(&mut self.answered) {
+            question.apply(answer, stanza, &context.options.load().limits.xml());
         }
     }
 }
@@ -204,8 +204,8 @@ impl<M: EntityKind> EntityActor<M> {
         queue_of(input, delivery).filter(|sender| held.queues.contains_key(sender))
     }
 
-    /// The next question that a filter must answer about an input. `asked` names the filters that
-    /// have been asked already.
+    /// The next question that a filter must answer about an input. `asked` has the keys of the
+    /// earlier ones.
     fn question(
         &self,
         input: &Input,
@@ -248,7 +248,7 @@ impl<M: EntityKind> EntityActor<M> {
         let Some(question) = self.question(&held.answered, delivery, &held.asked) else {
             return;
         };
-        let Some((share, answer)) = held.ask_filter(question, open, &self.context) else {
+        let Some((share, answer)) = held.ask_filter(question.clone(), open, &self.context) else {
             return;
         };
 
@@ -259,7 +259,7 @@ impl<M: EntityKind> EntityActor<M> {
             ctx,
             move |owner, held, open, answer| {
                 open.add(share, -1);
-                held.apply_answer(&answer, &owner.context);
+                held.apply_answer(&question, &answer, &owner.context);
             },
         );
     }

@@ -2,8 +2,9 @@
 
 use jid::{BareJid, Jid};
 use muster_proto::host::{Change, Host};
-use muster_proto::machine::{Machine, Step};
+use muster_proto::machine::{Env, Input, Machine, Step};
 use muster_proto::options::Options;
+use muster_proto::rules::ask::Question;
 use muster_proto::stanza::Stanza;
 
 use super::{EntityKind, KindId};
@@ -14,6 +15,13 @@ impl EntityKind for Host {
 
     fn entity_for(to: &Jid, _: Option<&Stanza>, options: &Options) -> Option<BareJid> {
         options.is_host_address(to).then(|| to.to_bare())
+    }
+
+    fn question(&self, input: &Input, asked: &[String], env: &Env<'_>) -> Option<Question> {
+        let Input::Stanza(stanza) = input else {
+            return None;
+        };
+        Question::at_service(stanza, asked, env)
     }
 
     fn record_input(&mut self, step: &mut Step<'_, Self>) {

@@ -79,8 +79,8 @@ pub trait EntityKind: Machine<Input: EntityInput> + Clone + Send + Unpin {
     /// that address. `stanza` is the stanza that is being routed; an order has none.
     fn entity_for(to: &Jid, stanza: Option<&Stanza>, options: &Options) -> Option<BareJid>;
 
-    /// The question that a filter must answer before the machine gets this input. `asked` names the
-    /// filters that have answered.
+    /// The question that a filter must answer before the machine gets this input. `asked` has the
+    /// keys of the questions that have an answer.
     fn question(&self, _: &Input, _asked: &[String], _: &Env<'_>) -> Option<Question> {
         None
     }

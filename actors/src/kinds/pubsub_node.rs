@@ -1,9 +1,10 @@
 //! The nodes of publish-subscribe services as a kind of entity.
 
 use jid::{BareJid, Jid};
-use muster_proto::machine::Step;
+use muster_proto::machine::{Env, Input, Step};
 use muster_proto::options::Options;
 use muster_proto::pubsub::{NodeContainer, PubsubNode};
+use muster_proto::rules::ask::Question;
 use muster_proto::stanza::Stanza;
 
 use super::{EntityKind, KindId};
@@ -15,6 +16,13 @@ impl EntityKind for PubsubNode {
 
     fn entity_for(to: &Jid, stanza: Option<&Stanza>, options: &Options) -> Option<BareJid> {
         Self::entity_for(to, stanza, options)
+    }
+
+    fn question(&self, input: &Input, asked: &[String], env: &Env<'_>) -> Option<Question> {
+        let Input::Stanza(stanza) = input else {
+            return None;
+        };
+        Question::at_service(stanza, asked, env)
     }
 
     fn record_input(&mut self, step: &mut Step<'_, Self>) {

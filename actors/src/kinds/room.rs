@@ -34,7 +34,10 @@ impl EntityKind for Room {
     }
 
     fn question(&self, input: &Input, asked: &[String], env: &Env<'_>) -> Option<Question> {
-        Question::at_room(self, input, asked, env)
+        let Input::Stanza(stanza) = input else {
+            return None;
+        };
+        Question::at_room(self, stanza, asked, env)
     }
 
     fn records(&self) -> usize {

@@ -284,7 +284,8 @@ pub(super) static COMMANDS: std::sync::LazyLock<Vec<Definition>> = commands! {
     /// Show how often each rule has matched
     "rules counters" [""] call: "GET /rules/counters", list: "counters";
     /// Show which rule decides on a stanza
-    "rules explain FROM TO" ["ann@example.org bob@example.org --text 'Buy now'", "ann@example.org bob@example.org --kind room"]
+    "rules explain FROM TO" ["ann@example.org bob@example.org --text 'Buy now'", "ann@example.org bob@example.org --kind room",
+        "ann@example.org example.org --namespace urn:example:points"]
         call: "GET /rules/explain", print: Some(|it| typed(it, rules::print_explanation));
 
     /// Group chats, their settings and their members

@@ -42,7 +42,7 @@ muster_proto::with_defaults! {
         anonymous: bool = false,
         anonymous_only: bool = false,
         anonymous_federation: bool = false,
-        /// `accounts`, `components` or `anyone`.
+        /// `admins`, `accounts`, `components` or `anyone`.
         #[schema(value_type = String)]
         room_creators: RoomCreators = RoomCreators::Accounts,
         registration: bool = false,

@@ -15,13 +15,13 @@ use super::sections::Sections;
 const TIMEOUT_MS_MAX: u64 = 5_000;
 
 muster_proto::with_defaults! {
-    /// An HTTP endpoint that decides on messages.
+    /// An HTTP endpoint that decides on stanzas.
     #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
     #[serde(default, deny_unknown_fields)]
     pub struct Filter {
         /// The name by which rules ask it.
         pub name: String,
-        /// The URL to which messages are posted.
+        /// The URL to which stanzas are posted.
         pub url: String,
         /// The file of the key that signs requests, in base64.
         pub secret_file: Option<SecretSource>,

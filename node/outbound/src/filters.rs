@@ -18,12 +18,13 @@ use muster_actors::{FairPermit, FairSemaphore, RefusalCause, ShareKey, System};
 use muster_base::http_client::{HttpClient, Limits, signed_post};
 use muster_config::{Filter, OnFailure, signing_key};
 use muster_metrics::Outage;
-use muster_proto::rules::ask::{FilterAnswer, Question, changed};
+use muster_proto::rules::Topic;
+use muster_proto::rules::ask::{FilterAnswer, Question};
 use muster_proto::share::Share;
-use muster_proto::stanza::{MessageType, Stanza};
+use muster_proto::stanza::{Kind, MessageType, Stanza};
 use muster_tenant_state::settings::StoredSettings;
 use parking_lot::Mutex;
-use serde_json::json;
+use serde_json::{Value, json};
 
 // queue: Requests to a filter | {REQUESTS_MAX} at once, in shares; {QUEUE_TIME_MAX} of waiting | senders in turn | a probe every {PROBE_INTERVAL} after {FAILURES_MAX} failures | The message is refused.
 
@@ -38,10 +39,12 @@ const ANSWER_BYTES_MAX: usize = 1 << 20;
 const FAILURES_MAX: u32 = 3;
 /// The pause between probes.
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
+/// The error in the log for an answer that its question does not accept.
+const UNUSABLE: &str = "its action does not suit the kind of the question, or its XML is empty, malformed or too large";
 
 muster_metrics::declare! {
     Counter muster_filter_messages_total(filter, result):
-        "Messages for a filter, by result: pass, refuse, drop, change, failed, skipped (during an outage) or overloaded.";
+        "Stanzas for a filter, by result: pass, refuse, drop, change, answer, failed, skipped (during an outage) or overloaded.";
 }
 
 struct Filters {
@@ -155,9 +158,10 @@ impl Filters {
             filter,
             rule,
             owner,
-            message,
-        } = question;
-        let Some(service) = config.filter(&filter, &owner).map(|it| self.service(it)) else {
+            stanza,
+            ..
+        } = &question;
+        let Some(service) = config.filter(filter, owner).map(|it| self.service(it)) else {
             if self.missing.begins() {
                 tracing::warn!(
                     filter,
@@ -166,16 +170,16 @@ impl Filters {
                     "a rule refuses messages, because the settings lack its filter"
                 );
             }
-            RefusalCause::Filter.report(&filter);
+            RefusalCause::Filter.report(filter);
             return FilterAnswer::Unavailable;
         };
         let fallback = match service.settings.on_failure {
             OnFailure::Refuse => FilterAnswer::Unavailable,
             OnFailure::Pass => FilterAnswer::Pass,
         };
-        let sender = message.from.as_ref().map_or("", Jid::as_str);
+        let sender = stanza.from.as_ref().map_or("", Jid::as_str);
         let share = Share::of(
-            message.from.as_ref().map_or("", Jid::as_bare_str),
+            stanza.from.as_ref().map_or("", Jid::as_bare_str),
             &config.options,
         )
         .into();
@@ -190,21 +194,10 @@ impl Filters {
         let (result, answer) = match &permit {
             _ if service.is_down() => ("skipped", fallback),
             None => ("overloaded", FilterAnswer::Unavailable),
-            Some(_) => match service.post(identity, &rule, &message).await {
+            Some(_) => match service.post(identity, Some(&question)).await {
                 // The filter has objected to the original, so the original must not pass.
-                Ok(FilterAnswer::Change { body, payload })
-                    if changed(
-                        &message,
-                        body.as_deref(),
-                        payload.as_deref(),
-                        &config.options.limits.xml(),
-                    )
-                    .is_none() =>
-                {
-                    (
-                        service.failed("its change is empty, malformed or too large"),
-                        FilterAnswer::Unavailable,
-                    )
+                Ok(answer) if !question.accepts(&answer, &config.options.limits.xml()) => {
+                    (service.failed(UNUSABLE), FilterAnswer::Unavailable)
                 }
                 Ok(answer) => (service.answered(&answer), answer),
                 Err(error) => (service.failed(&error), fallback),
@@ -214,9 +207,9 @@ impl Filters {
             service.probe().await;
         }
         if matches!(answer, FilterAnswer::Unavailable) {
-            RefusalCause::Filter.report(&filter);
+            RefusalCause::Filter.report(filter);
         }
-        muster_filter_messages_total(filter, result).increment(1);
+        muster_filter_messages_total(filter.clone(), result).increment(1);
         answer
     }
 }
@@ -237,10 +230,7 @@ impl Service {
     /// Sends an empty message, and updates the breaker.
     async fn probe(&self) {
         let began = Instant::now();
-        let has_failed = self
-            .post(rand::random(), "", &Stanza::message(MessageType::Chat))
-            .await
-            .is_err();
+        let has_failed = self.post(rand::random(), None).await.is_err();
         self.is_down
             .store(has_failed && self.is_slow(began), Ordering::Relaxed);
         if has_failed && self.settings.on_failure == OnFailure::Refuse {
@@ -249,32 +239,49 @@ impl Service {
     }
 
     /// Sends one request, and counts consecutive failures. No error contains a part of the answer.
+    /// Without a question, the request is a probe.
     async fn post(
         &self,
         identity: u64,
-        rule: &str,
-        message: &Stanza,
+        question: Option<&Question>,
     ) -> Result<FilterAnswer, String> {
-        let xml = message.without_internal().to_xml();
-        // Another content gets another id, so a filter can cache its answers.
+        let stanza = question.map_or_else(|| Stanza::message(MessageType::Chat), Question::shown);
+        let topic = question.map_or(Topic::Message, |it| it.topic);
+        let xml = stanza.to_xml();
+        // Another content or topic gets another id, so a filter can cache its answers. A message
+        // has the id that a node of version 0.1.0 gives it.
+        let suffix = if topic == Topic::Message {
+            ""
+        } else {
+            topic.name()
+        };
         let hash = openssl::sha::sha256(
             &[
                 &identity.to_be_bytes()[..],
                 self.settings.name.as_bytes(),
                 &xml,
+                suffix.as_bytes(),
             ]
             .concat(),
         );
         let id = HEXLOWER.encode(&hash[..16]);
-        let json = json!({
+        let default_type = match stanza.kind {
+            Kind::Presence(_) => "available",
+            _ => "normal",
+        };
+        let mut json = json!({
             "id": id,
-            "rule": rule,
-            "from": message.from.as_ref().map_or("", Jid::as_str),
-            "to": message.to.as_ref().map_or("", Jid::as_str),
-            "type": message.kind.type_name().unwrap_or("normal"),
-            "body": text_of(message),
+            "rule": question.map_or("", |it| it.rule.as_str()),
+            "kind": topic.name(),
+            "from": stanza.from.as_ref().map_or("", Jid::as_str),
+            "to": stanza.to.as_ref().map_or("", Jid::as_str),
+            "type": stanza.kind.type_name().unwrap_or(default_type),
+            "body": text_of(&stanza),
             "xml": String::from_utf8_lossy(&xml),
         });
+        for (name, value) in question.into_iter().flat_map(details) {
+            json[name] = value;
+        }
         let json = json.to_string().into_bytes();
         let key = signing_key(self.settings.secret_file.as_ref())?;
         let response = self
@@ -321,9 +328,25 @@ impl Service {
             FilterAnswer::Pass => "pass",
             FilterAnswer::Drop => "drop",
             FilterAnswer::Change { .. } => "change",
+            FilterAnswer::Answer { .. } => "answer",
             FilterAnswer::Refuse { .. } | FilterAnswer::Unavailable => "refuse",
         }
     }
+}
+
+/// The members of the JSON that only some questions have.
+fn details(question: &Question) -> impl Iterator<Item = (&'static str, Value)> {
+    let payload = question.stanza.payload.as_ref();
+    [
+        ("user", Some(question.user.as_str())),
+        ("namespace", payload.map(|it| &*it.ns)),
+        ("room", question.room.as_ref().map(|it| it.as_str())),
+        ("nickname", question.nickname.as_deref()),
+        ("affiliation", question.standing.map(|(it, _)| it.name())),
+        ("role", question.standing.map(|(_, it)| it.name())),
+    ]
+    .into_iter()
+    .filter_map(|(name, value)| Some((name, value?.into())))
 }
 
 /// The text of all bodies, so that a sender cannot hide words in a second language

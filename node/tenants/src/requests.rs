@@ -4,6 +4,8 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use muster_actors::System;
+use muster_actors::requests::RequestError;
+use muster_api::error::ApiError;
 use muster_api::rpc::requests;
 use muster_tenant_state::domains::StoredDomains;
 
@@ -36,12 +38,30 @@ requests! {
     /// The node measures the archives and files of some addresses of a domain.
     "measure-storage" READ: MeasureStorage(page: crate::usage::StoragePage) -> crate::usage::MeasuredPage =
         |node| crate::usage::measure(&node.system, page).await;
+    /// A node of version 0.1.0 does not know this request: see [`require_upgraded`].
+    "rules-beyond-messages": IsUpgraded -> bool = |_| Ok(true);
     /// The node reads the changed delivery rules, and answers with its counters of one list.
     "rules": ReadRules(owner: String) -> HashMap<String, u64> = |node| {
         let is_read = node.system.reload_groups().await;
         let list = node.system.options().rules.list(&owner).unwrap_or_default();
         is_read.then(|| list.counts().collect()).ok_or_else(|| "the store has failed".into())
     };
+}
+
+/// Refuses a change while a node of version 0.1.0 runs. That node would count the stored value as
+/// damaged, and stop the traffic to which the value applies.
+pub(crate) async fn require_upgraded(system: &System, what: &str) -> Result<(), ApiError> {
+    let answers = system.requests().ask_all(&IsUpgraded).await;
+    if answers
+        .iter()
+        .any(|it| matches!(it, Err(RequestError::Unknown(_))))
+    {
+        return Err(ApiError::unavailable(format!(
+            "a node is starting, or runs an older version that cannot read {what}; \
+             try again when all nodes are upgraded"
+        )));
+    }
+    Ok(())
 }
 
 /// The counts of a node that belong to domains. They are collected when the domains change, so the

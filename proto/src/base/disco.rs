@@ -1,6 +1,7 @@
 //! Answers to disco#info and disco#items (XEP-0030), and the hash of the former (XEP-0115 §5.1).
 
 use std::borrow::Cow;
+use std::collections::BTreeSet;
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use minidom::Element;
@@ -49,6 +50,16 @@ impl Info {
     /// Adds features.
     pub fn with_features<T: Into<String>>(mut self, features: impl IntoIterator<Item = T>) -> Self {
         self.features.extend(features.into_iter().map(Into::into));
+        self
+    }
+
+    /// Adds the features that it does not have yet. A duplicate makes a hash invalid
+    /// (XEP-0115 §5.4).
+    pub fn with_missing(mut self, mut features: BTreeSet<String>) -> Self {
+        for known in &self.features {
+            features.remove(known);
+        }
+        self.features.extend(features);
         self
     }
 

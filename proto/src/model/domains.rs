@@ -121,10 +121,12 @@ pub enum Inviters {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum RoomCreators {
+    /// Administrators of the domain or of the cluster.
+    Admins,
     /// Users with an account in a hosted domain.
     #[default]
     Accounts,
-    /// These users, and external components.
+    /// Users with such an account, and external components.
     Components,
     /// Also anonymous users and users of other servers.
     Anyone,

@@ -59,6 +59,7 @@ impl Name {
 
         match Pattern::parse(text) {
             Some(Pattern::Group(id)) => Some(Self::Group(id)),
+            Some(Pattern::Host(host)) => Some(Self::Address(host)),
             _ => BareJid::new(text).ok().map(Self::Address),
         }
     }

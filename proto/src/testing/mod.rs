@@ -7,6 +7,7 @@
 pub mod accounts;
 mod external;
 mod failover;
+mod filters;
 mod fixtures;
 mod managed;
 mod nodes;
@@ -34,6 +35,7 @@ use crate::machine::{
 use crate::options::Options;
 use crate::pubsub::PubsubNode;
 use crate::room::{self, Room};
+use crate::rules::ask::{FilterAnswer, Question};
 use crate::session::{self, Session};
 use crate::stanza::{Kind, PresenceType, Stanza, StanzaError};
 use crate::store::{Reply, StoreError, Write};
@@ -67,6 +69,10 @@ pub struct World {
     pub pushes: Vec<crate::push::DirectPush>,
     /// Connections to other servers that were asked for, in order.
     pub connects: Vec<Connect>,
+    /// Answers the questions of accounts and rooms, in place of all filters.
+    pub filter: Option<fn(&Question) -> FilterAnswer>,
+    /// The questions that it has answered, in order.
+    pub questions: Vec<Question>,
     /// The features of the server.
     pub features: Features,
     random: u64,
@@ -156,6 +162,8 @@ impl World {
             node_answers: Vec::new(),
             pushes: vec![],
             connects: vec![],
+            filter: None,
+            questions: vec![],
             features: Features::new(features),
             random: 0,
             sessions: BTreeMap::new(),

@@ -4,6 +4,8 @@ use super::*;
 
 impl World {
     pub(super) fn step(&mut self, event: Event) {
+        let filter = self.filter;
+        let mut questions = vec![];
         match event {
             Event::Session(address, input) if self.is_external(&address) => {
                 self.external_step(address, Some(input))
@@ -11,9 +13,13 @@ impl World {
             Event::SessionTimer(address) if self.is_external(&address) => {
                 self.external_step(address, None)
             }
-            Event::Session(address, input) => {
+            Event::Session(address, mut input) => {
                 let counted = counted(&input);
                 self.session_step(address.clone(), |machine, step| {
+                    let stanza = filters::stanza_of_account;
+                    questions = filters::ask(filter, &mut input, stanza, step, |it, asked| {
+                        Question::at_account(machine, it, asked, step)
+                    });
                     machine.handle(input, step);
                     // Effects are performed at once here, so the stanza counts as handled.
                     if let Some((sid, number)) = counted {
@@ -51,13 +57,25 @@ impl World {
             Event::RoomTimer(address) => {
                 self.room_step(address, |machine, step| machine.on_timer(step));
             }
-            Event::Room(address, input) => {
-                self.room_step(address, |machine, step| machine.handle(input, step));
+            Event::Room(address, mut input) => {
+                self.room_step(address, |machine, step| {
+                    if let room::Input::Stanza(stanza) = &mut input {
+                        questions = filters::ask(
+                            filter,
+                            stanza,
+                            |it| Some(it),
+                            step,
+                            |it, asked| Question::at_room(machine, it, asked, step),
+                        );
+                    }
+                    machine.handle(input, step)
+                });
             }
             Event::RoomThen(address, then, answer) => {
                 self.room_step(address, |machine, step| then(machine, answer, step));
             }
         }
+        self.questions.append(&mut questions);
     }
 
     pub(super) fn session_step(

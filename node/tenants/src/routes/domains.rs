@@ -47,6 +47,17 @@ const OWN_SETTINGS: [&str; 10] = [
 #[schema(value_type = DomainSettings)]
 pub(super) struct DomainPatch(Map<String, Value>);
 
+/// Refuses a value that would make a node of an older version close the domain.
+async fn check_readable(shared: &Shared, settings: &Map<String, Value>) -> Result<(), ApiError> {
+    if settings
+        .get("room_creators")
+        .is_none_or(|it| it != "admins")
+    {
+        return Ok(());
+    }
+    crate::requests::require_upgraded(&system(shared)?, "room_creators=admins").await
+}
+
 /// A page of domains.
 #[derive(Serialize, Deserialize, ToSchema)]
 #[allow(missing_docs)] // comments would enter the OpenAPI document
@@ -342,6 +353,7 @@ pub(super) async fn add(
             .map_err(|why| ApiError::new(StatusCode::CONFLICT, why))?;
     }
 
+    check_readable(&shared, &settings).await?;
     admin(&shared)?.add(&name, settings, caller.draft()).await?;
     Ok(WithStatus(details(&caller, &shared, &name).await?))
 }
@@ -377,6 +389,7 @@ pub(super) async fn change(
         }
         super::settings::edit(&caller, &shared, Edit::Patch(&patch)).await?;
     } else {
+        check_readable(&shared, &changes).await?;
         admin(&shared)?.set(&name, changes, caller.draft()).await?;
     }
     Ok(Json(details(&caller, &shared, &name).await?))

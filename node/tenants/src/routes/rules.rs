@@ -16,7 +16,7 @@ use muster_proto::options::HostKind;
 use muster_proto::revisions::Revision;
 use muster_proto::rules::{self, ALL_DOMAINS, Match, RULES, RuleList, Traffic};
 use muster_proto::session::roster::ROSTER;
-use muster_proto::stanza::{MessageType, Stanza};
+use muster_proto::stanza::{IqType, MessageType, Payload, Stanza};
 use muster_proto::store::{CLUSTER, StoreError};
 use muster_proto::xml::{Build, el};
 use muster_proto::{groups, ns};
@@ -38,8 +38,8 @@ pub(super) struct ListOwner {
 struct DeliveryRule {
     /// A name that is unique in the list.
     name: String,
-    /// Senders: a bare address, `DOMAIN`, `*.DOMAIN`, `group:DOMAIN/ID`, `any:hosted`
-    /// or `any:external`.
+    /// Senders: a bare address, one with `*` in its name such as `app1_*@DOMAIN`, `DOMAIN`,
+    /// `*.DOMAIN`, `host:DOMAIN`, `group:DOMAIN/ID`, `any:hosted` or `any:external`.
     #[serde(default)]
     from: Vec<String>,
     /// Receivers, in the same forms.
@@ -58,12 +58,18 @@ struct DeliveryRule {
     /// cluster can set them.
     #[serde(default)]
     text: Vec<String>,
+    /// Namespaces of the payload of a request, or of a child of another stanza.
+    #[serde(default)]
+    namespace: Vec<String>,
     /// Names of `[[block_list]]` settings. One of these lists has the sender.
     #[serde(default)]
     on_list: Vec<String>,
     action: RuleAction,
     /// The name of the `[[filter]]` setting for the action `ask`.
     filter: Option<String>,
+    /// Whether service discovery lists the namespaces of a rule with the action `ask`.
+    /// Default: true.
+    announce: Option<bool>,
     /// The text of a refusal, which the sender sees.
     reason: Option<String>,
     /// Whether the rule only counts its matches.
@@ -73,7 +79,7 @@ struct DeliveryRule {
 
 /// A kind of traffic.
 #[derive(Serialize, Deserialize, ToSchema)]
-#[serde(rename_all = "lowercase")]
+#[serde(rename_all = "snake_case")]
 enum RuleKind {
     Message,
     Groupchat,
@@ -83,6 +89,7 @@ enum RuleKind {
     Request,
     Presence,
     Room,
+    NewRoom,
 }
 
 /// The effect of a rule.
@@ -133,8 +140,10 @@ pub(super) struct Question {
     text: Option<String>,
     /// A stanza as XML, in place of the message.
     stanza: Option<String>,
-    /// A kind of traffic in place of the message, such as `presence` or `room`.
+    /// A kind of traffic in place of the message, such as `presence`, `room` or `new_room`.
     kind: Option<String>,
+    /// The namespace of a request, in place of the message.
+    namespace: Option<String>,
     /// Whether the two are contacts. Default: as the contact lists at this site say.
     contact: Option<bool>,
 }
@@ -270,7 +279,12 @@ async fn store(
             "only administrators of the cluster can set a list with `text`",
         ));
     }
+    let newer = given.iter().find(|rule| !rule.is_of_first_version());
+    let newer = newer.map(|rule| format!("the rule {:?}", rule.name));
     let list = RuleList::new(&owner, given).map_err(ApiError::bad_request)?;
+    if let Some(rule) = newer {
+        crate::requests::require_upgraded(&system, &rule).await?;
+    }
     // A misspelt group would leave a wall without effect.
     for id in list.groups() {
         let group = groups::get(&host, id).await.map_err(unavailable)?;
@@ -336,16 +350,32 @@ pub(super) async fn explain(
     if !caller.may(Target::Cluster) && !caller.may(Target::Domain(from.domain().as_str())) {
         caller.require(Target::Domain(to.domain().as_str()))?;
     }
-    let stanza = match &question.stanza {
-        Some(xml) => parse_stanza(xml)
+    let is_request = question.kind.as_deref().is_none_or(|it| it == "request");
+    let stanza = match (&question.stanza, &question.namespace) {
+        (Some(xml), None) => parse_stanza(xml)
             .ok_or_else(|| ApiError::bad_request("`stanza` is not a valid stanza"))?,
-        None => Stanza::message(MessageType::Chat)
+        (None, Some(name)) if is_request && question.text.is_none() => {
+            let mut iq = Stanza::iq(IqType::Get, "1", None);
+            iq.payload = Some(Payload {
+                ns: name.as_str().into(),
+                name: "query".into(),
+            });
+            iq
+        }
+        (_, Some(_)) => {
+            return Err(ApiError::bad_request(
+                "`namespace` describes a request, and excludes `stanza`, `text` and other kinds",
+            ));
+        }
+        (None, None) => Stanza::message(MessageType::Chat)
             .with(&el("body", ns::CLIENT).text_of(question.text.as_deref().unwrap_or_default())),
     };
     let stanza = stanza.with_from(from.clone()).with_to(to.clone());
     let traffic = match &question.kind {
-        Some(kind) => Some(Traffic::new(convert(kind)?, &from, &to)),
-        None => Traffic::of(&stanza, &system.options()),
+        Some(kind) if question.namespace.is_none() => {
+            Some(Traffic::new(convert(kind)?, &from, &to))
+        }
+        _ => Traffic::of(&stanza, &system.options()),
     };
     let Some(mut traffic) = traffic else {
         return Ok(Json(RuleExplanation {

@@ -1,5 +1,7 @@
 //! Rules that ask a filter or use a shared block list. A component stands for another server.
 
+mod requests;
+
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::sync::Arc;
@@ -7,7 +9,7 @@ use std::sync::Arc;
 use base64::{Engine, engine::general_purpose::STANDARD};
 use muster_proto::ns::{PUBSUB, PUBSUB_EVENT, RSM};
 use muster_proto::sasl::Hash;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 
 use super::*;
 
@@ -21,10 +23,43 @@ struct Service {
     /// The bodies of all correctly signed questions.
     asked: Vec<String>,
     is_hung: bool,
+    /// The questions about other stanzas than messages.
+    questions: Vec<Value>,
+    /// The answer to `do='wait'` is sent when no test holds this lock.
+    gate: Arc<RwLock<()>>,
+}
+
+/// Starts the filter `f`. Returns its state, the file of its secret, and its settings.
+fn start_service() -> (Arc<Mutex<Service>>, tempfile::NamedTempFile, String) {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let service = Arc::<Mutex<Service>>::default();
+    let address = listener.local_addr().unwrap();
+    let shared = service.clone();
+    std::thread::spawn(move || {
+        for (tcp, service) in listener.incoming().flatten().zip(std::iter::repeat(shared)) {
+            std::thread::spawn(move || serve(&tcp, &service));
+        }
+    });
+
+    let secret = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&secret, SECRET).unwrap();
+    let file = secret.path();
+    let settings =
+        format!("[[filter]]\nname = 'f'\nurl = 'http://{address}/'\nsecret_file = {file:?}\n");
+    (service, secret, settings)
+}
+
+fn reply(mut tcp: &TcpStream, answer: &Value) -> Option<()> {
+    let length = answer.to_string().len();
+    write!(
+        tcp,
+        "HTTP/1.1 200 OK\r\ncontent-length: {length}\r\n\r\n{answer}"
+    )
+    .ok()
 }
 
 /// Answers as the body of each message says.
-fn serve(mut tcp: &TcpStream, service: &Mutex<Service>) -> Option<()> {
+fn serve(tcp: &TcpStream, service: &Mutex<Service>) -> Option<()> {
     let mut reader = BufReader::new(tcp);
     loop {
         let head: Vec<_> = (&mut reader)
@@ -51,9 +86,13 @@ fn serve(mut tcp: &TcpStream, service: &Mutex<Service>) -> Option<()> {
             header("webhook-signature")?,
             format!("v1,{}", STANDARD.encode(signature))
         );
-        let body = serde_json::from_str::<Value>(&json).ok()?["body"]
-            .as_str()?
-            .to_owned();
+        let question: Value = serde_json::from_str(&json).ok()?;
+        if question["kind"] != "message" {
+            reply(tcp, &requests::decide(&question, service)?)?;
+            continue;
+        }
+
+        let body = question["body"].as_str()?.to_owned();
         let answer = match body.split_once(' ').unwrap_or((body.as_str(), "")) {
             ("xml", _) => json!({ "action": "change", "payload": "<open>" }),
             (action, text) => {
@@ -64,12 +103,7 @@ fn serve(mut tcp: &TcpStream, service: &Mutex<Service>) -> Option<()> {
         let is_hung = service.is_hung || body == "hang";
         service.asked.push(body);
         if !is_hung {
-            write!(
-                tcp,
-                "HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{answer}",
-                answer.to_string().len()
-            )
-            .ok()?;
+            reply(tcp, &answer)?;
         }
     }
 }
@@ -84,25 +118,15 @@ struct Scene {
 impl Scene {
     /// `more` continues the settings of the filter.
     fn new(more: &str, rules: Value) -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let service = Arc::<Mutex<Service>>::default();
-        let address = listener.local_addr().unwrap();
-        let shared = service.clone();
-        std::thread::spawn(move || {
-            for (tcp, service) in listener.incoming().flatten().zip(std::iter::repeat(shared)) {
-                std::thread::spawn(move || serve(&tcp, &service));
-            }
-        });
-        let secret = tempfile::NamedTempFile::new().unwrap();
+        let (service, secret, filter) = start_service();
         let components = free_address();
-        std::fs::write(&secret, SECRET).unwrap();
         let file = secret.path();
         let clients = free_address();
         let api = Api::with(&format!(
             "[[listener]]\nkind = 'client'\naddress = '{clients}'\ntls = 'none'\n[auth]\niterations = 4096\n\
              [[listener]]\nkind = 'component'\naddress = '{components}'\ntls = 'none'\n\
              [[domain]]\nname = 'capulet.lit'\n[[component]]\nname = '{OTHER}'\nsecret_file = {file:?}\n\
-             [[filter]]\nname = 'f'\nurl = 'http://{address}/'\nsecret_file = {file:?}\n{more}"
+             {filter}{more}"
         ));
         for jid in [JULIET, "nurse@capulet.lit"] {
             api.does(

@@ -7,6 +7,7 @@ use muster_proto::hooks::{AddressKind, Feature, Hooks, Spec};
 use muster_proto::machine::Env;
 use muster_proto::ns;
 use muster_proto::options::Domain;
+use muster_proto::rules;
 use muster_proto::xml::{Build, el};
 
 use super::interests;
@@ -45,7 +46,8 @@ pub fn host(domain: &Domain, env: &Env<'_>) -> Info {
     let search = domain.search.then_some(ns::SEARCH);
     let info = Info::new("server", "im", "Muster")
         .with_features(env.features.announced(AddressKind::Host))
-        .with_features(search);
+        .with_features(search)
+        .with_missing(rules::announced(&domain.name, env.options));
     env.features
         .disco_forms(domain)
         .into_iter()

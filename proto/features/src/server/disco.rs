@@ -7,6 +7,7 @@ use muster_proto::handler;
 use muster_proto::hooks::{AddressKind, Cx, Feature, Hooks, IqAnswer, Responder, Spec};
 use muster_proto::ns;
 use muster_proto::pubsub;
+use muster_proto::rules;
 use muster_proto::stanza::{Condition, IqType, Stanza, StanzaError};
 
 use super::{caps, upload};
@@ -58,9 +59,9 @@ fn info(cx: &mut Cx<'_, '_, impl Responder>, iq: &Stanza) -> IqAnswer {
     let query = iq.child("query", ns::DISCO_INFO);
     let node = node_of(query.as_ref());
     let info = match cx.address_kind {
-        AddressKind::PubSub => Ok(service_info(cx)),
-        AddressKind::Rooms => rooms_info(cx, node),
-        AddressKind::Upload => upload::info(cx, node),
+        AddressKind::PubSub => Ok(service_info(cx, iq)),
+        AddressKind::Rooms => rooms_info(cx, iq, node),
+        AddressKind::Upload => upload::info(cx, iq, node),
         _ => host_info(cx, iq, node),
     };
     info.map(|query| IqAnswer::Result(Some(query))).into()
@@ -85,7 +86,7 @@ fn node_of(query: Option<&Element>) -> Option<&str> {
 }
 
 /// The domain to which a request is addressed.
-fn host_of(iq: &Stanza) -> &str {
+pub(super) fn host_of(iq: &Stanza) -> &str {
     iq.to.as_ref().map_or("", |to| to.domain().as_str())
 }
 
@@ -198,6 +199,10 @@ fn account_info(cx: &Cx<'_, '_>, iq: &Stanza, node: Option<&str>) -> Result<Elem
         .with_features(cx.step.features.announced(AddressKind::Account))
         .with_features(full_text)
         .with_features(cx.step.options.inbox.then_some(ns::INBOX))
+        .with_missing(rules::announced(
+            cx.session.address.as_str(),
+            cx.step.options,
+        ))
         .to_element(None))
 }
 
@@ -239,19 +244,25 @@ fn nodes<'a>(cx: &'a Cx<'_, '_>, iq: &Stanza, mut others: Vec<Item<'a>>) -> Elem
     items(None, others)
 }
 
-fn service_info(cx: &Cx<'_, '_, impl Responder>) -> Element {
+fn service_info(cx: &Cx<'_, '_, impl Responder>, iq: &Stanza) -> Element {
     let features = cx.step.features.announced(AddressKind::PubSub);
     Info::new("pubsub", "service", "Publish-subscribe")
         .with_features(features)
+        .with_missing(rules::announced(host_of(iq), cx.step.options))
         .to_element(None)
 }
 
-fn rooms_info(cx: &Cx<'_, '_, impl Responder>, node: Option<&str>) -> Result<Element, StanzaError> {
+fn rooms_info(
+    cx: &Cx<'_, '_, impl Responder>,
+    iq: &Stanza,
+    node: Option<&str>,
+) -> Result<Element, StanzaError> {
     match node {
         None => {
             let features = cx.step.features.announced(AddressKind::Rooms);
             Ok(Info::new("conference", "text", "Rooms")
                 .with_features(features)
+                .with_missing(rules::announced(host_of(iq), cx.step.options))
                 .to_element(None))
         }
         Some(_) => Err(Condition::ItemNotFound.into()),

@@ -20,11 +20,14 @@ use muster_proto::hooks::{
 use muster_proto::host::Host;
 use muster_proto::machine::{Machine, Step, Timestamp, store_error};
 use muster_proto::ns;
+use muster_proto::rules;
 use muster_proto::stanza::{Condition, IqType, Stanza, StanzaError};
 use muster_proto::store::Codec;
 use muster_proto::upload::{Upload, UploadRequest, UploadSlot, day};
 use muster_proto::xml::{Build, el};
 use serde::{Deserialize, Serialize};
+
+use super::disco;
 
 /// Each slot counts at least as this fraction of the quota, which limits the index of the
 /// files of an account.
@@ -125,6 +128,7 @@ impl Feature for FileUpload {
 /// The answer of the file service to disco#info (§3).
 pub(crate) fn info(
     cx: &Cx<'_, '_, impl Responder>,
+    iq: &Stanza,
     node: Option<&str>,
 ) -> Result<Element, StanzaError> {
     let Some(upload) = cx.step.options.upload.as_ref().filter(|_| node.is_none()) else {
@@ -135,6 +139,7 @@ pub(crate) fn info(
     let features = cx.step.features.announced(AddressKind::Upload);
     Ok(Info::new("store", "file", "Files")
         .with_features(features)
+        .with_missing(rules::announced(disco::host_of(iq), cx.step.options))
         .with_form(form)
         .to_element(None))
 }

@@ -14,13 +14,18 @@ use crate::model::rules::Decision;
 use crate::stanza::{Facts, IqType, Kind, PresenceType, Stanza};
 use crate::store::QueueState;
 
-/// `rules::enforce` at an account, with the event.
+/// `rules::enforce` at an account, with the event. It also sends the result of a filter.
 pub fn enforce_at_account(
     decision: &Decision,
     stanza: &mut Stanza,
     cx: &mut Cx<'_, '_>,
 ) -> Verdict {
     record_at_account(decision, stanza, cx);
+    match (rules::result_of(decision, stanza), cx.sid) {
+        (Some(result), Some(sid)) => cx.deliver(sid, result),
+        (Some(result), None) => cx.step.route(result),
+        (None, _) => {}
+    }
     rules::enforce(decision, stanza, cx.step)
 }
 
@@ -46,7 +51,7 @@ pub fn enforce_at_room(
     cx: &mut RoomCx<'_, '_>,
 ) -> Verdict {
     record_at_room(decision, stanza, cx.room, cx.step);
-    rules::enforce(decision, stanza, cx.step)
+    rules::enforce_in_room(decision, stanza, cx.room, cx.step)
 }
 
 /// As [`record_at_account`], at a room.
@@ -72,8 +77,7 @@ fn record<M: Machine>(
 ) -> Option<FeatureChange> {
     let options = step.env.options;
     let from = stanza.from.as_ref()?;
-    let rule =
-        rules::ask::refusing_rule(decision, stanza).filter(|_| !options.receivers.is_empty())?;
+    let rule = rules::refusing_rule(decision, stanza).filter(|_| !options.receivers.is_empty())?;
     let indirect = [
         session::indirect_receivers(stanza),
         crate::model::author::all(stanza, options),

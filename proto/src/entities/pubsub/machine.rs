@@ -24,6 +24,7 @@ use crate::entities::machine::{
     BudgetExcess, ClusterTime, Env, Input, Machine, Order, RunningRequest, Step, Undo, answers,
     store_error,
 };
+use crate::entities::rules::enforce_at_service;
 use crate::model::accounts::{AccountQuery, references};
 use crate::model::authorization::Requester;
 use crate::model::options::{HostKind, Options};
@@ -381,8 +382,10 @@ impl Machine for PubsubNode {
             .is_some_and(|node| node.subscribers.len() > RELOADED_SUBSCRIPTIONS_MAX);
         self.transient.resident_until = is_large.then_some(step.now.after(RESIDENT_TIME));
         match input {
-            Input::Stanza(iq) if iq.is_request() => {
-                step.serve(step.running(&iq), |step| self.receive(iq, step))
+            Input::Stanza(mut iq) if iq.is_request() => {
+                if enforce_at_service(&mut iq, step) {
+                    step.serve(step.running(&iq), |step| self.receive(iq, step));
+                }
             }
             Input::Stanza(stanza) => self.receive(stanza, step),
             Input::Order(Order::Forget(account)) => {

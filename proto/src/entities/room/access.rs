@@ -14,6 +14,7 @@ use super::occupants::Occupant;
 use super::{Room, Stage};
 use crate::entities::machine::Env;
 use crate::model::authorization::Requester;
+use crate::ns;
 use crate::stanza::{Condition, Facts, Stanza, StanzaError};
 
 impl Room {
@@ -133,11 +134,13 @@ impl Room {
     /// # Errors
     /// `forbidden`, with a text for the user.
     pub fn may_read(&self, iq: &Stanza, env: &Env<'_>) -> Result<(), StanzaError> {
-        if iq
-            .from
-            .as_ref()
-            .is_some_and(|from| self.shows_content(&Requester::of(from), env))
-        {
+        // A filter that guards the room decides on a query of XEP-0313, and on no other way to read.
+        let is_asked = iq.payload.as_ref().is_some_and(|it| *it.ns == *ns::MAM);
+        let may_read = |user: Requester| {
+            self.shows_content(&user, env) && (is_asked || !self.is_guarded_from(&user, env))
+        };
+
+        if iq.from.as_ref().map(Requester::of).is_some_and(may_read) {
             Ok(())
         } else {
             Err(Condition::Forbidden.text("You may not read the history of this room."))

@@ -13,6 +13,7 @@ use crate::entities::hooks::AddressKind;
 use crate::entities::machine::{Env, Step};
 use crate::form::{Field, Form, FormKind};
 use crate::model::authorization::Requester;
+use crate::model::rule_evaluation::announced;
 use crate::ns;
 use crate::stanza::{Condition, Stanza, StanzaError};
 use crate::xml::{Build, el};
@@ -53,10 +54,12 @@ impl Room {
             .or_else(|| self.address.node().map(|node| node.to_string()))
             .unwrap_or_default();
 
+        let of_rules = announced(self.address.as_str(), env.options);
         let mut features = vec![ns::DISCO_INFO, ns::DISCO_ITEMS, ns::PING];
         let is_listed = self.is_findable_by(user, env);
         features.extend(type_features(&self.config, is_listed, self.is_lasting()));
         features.extend(self.allows_subscriptions().then_some(ns::MUCSUB));
+        features.extend(of_rules.iter().map(String::as_str));
         features.extend(env.features.announced(AddressKind::Room));
         features.extend(env.options.archive_search.then_some(ns::FULL_TEXT));
         features.sort_unstable();
@@ -70,7 +73,9 @@ impl Room {
                 self.details(
                     // The operator's delivery rules can hide the subject from a user whom they
                     // separate from its author.
-                    self.shows_content(user, env) && !self.hides_subject(user, env),
+                    self.shows_content(user, env)
+                        && !self.is_guarded_from(user, env)
+                        && !self.hides_subject(user, env),
                     env,
                 )
                 .to_element()
@@ -174,7 +179,11 @@ impl Room {
         }
 
         let mut query = el("query", ns::DISCO_ITEMS);
-        if self.sender(iq).is_some() || (self.is_open_to_all() && self.shows_content(user, step)) {
+        if self.sender(iq).is_some()
+            || self.is_open_to_all()
+                && self.shows_content(user, step)
+                && !self.is_guarded_from(user, step)
+        {
             let item = |jid: &jid::FullJid| el("item", ns::DISCO_ITEMS).with("jid", jid.as_str());
             query = query.children_of(
                 self.occupants

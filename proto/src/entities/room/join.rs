@@ -29,6 +29,7 @@ use super::{Change, Room, Stage, addressee};
 use crate::entities::events::refusals::record_at_room;
 use crate::entities::hooks::RoomEvent;
 use crate::entities::machine::{Env, Machine, Step};
+use crate::entities::rules::remove_marks;
 use crate::model::authorization::Requester;
 use crate::model::site::repair::{CHECK_ID, is_check};
 use crate::ns;
@@ -126,11 +127,11 @@ impl Room {
             }
             None => {
                 // The join creates the room, so the store must first count the rooms of the domain.
-                // The room can exist by the time of the answer.
+                // The room can exist by the time of the answer, and other rules then apply.
                 let from = from.clone();
                 self.with_domain_quota(stanza, step, move |room, stanza, step| {
                     if room.exists() {
-                        room.available(&from, stanza, step)
+                        room.handle_stanza(stanza, step)
                     } else {
                         room.enter(&from, jid, &stanza, step)
                     }
@@ -640,6 +641,9 @@ pub(super) fn reflected(stanza: &Stanza, env: &Env<'_>) -> Stanza {
         child.is("x", ns::MUC) || child.is("x", ns::MUC_USER)
     });
     env.features.room().remove_reserved(&mut presence);
+    if env.options.rules.asks() {
+        remove_marks(&mut presence);
+    }
 
     // Replaces the sender's real address in attributes by its occupant JID. This happens in every
     // room, because the room keeps the presence and may become anonymous later.

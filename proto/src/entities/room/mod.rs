@@ -31,6 +31,7 @@ mod creation;
 pub mod declaration;
 mod delayed_presence;
 mod disco;
+mod entry;
 mod erasure;
 mod errors;
 mod features;

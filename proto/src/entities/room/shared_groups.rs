@@ -28,6 +28,7 @@ use crate::model::accounts::references::is_local;
 use crate::model::authorization::Requester;
 use crate::model::groups::MemberList;
 use crate::model::options::Options;
+use crate::model::rule_evaluation::is_mucsub;
 use crate::ns;
 use crate::stanza::{Kind, MessageType, PresenceType, Stanza};
 
@@ -336,28 +337,12 @@ impl Room {
         }
     }
 
-    /// Whether a group grants this room, the room does not exist, and a user asks for it or enters
-    /// it, or the API writes to it.
+    /// Whether a group grants this room, the room does not exist, and the stanza is its first use.
     pub(super) fn creates_granted(&self, stanza: &Stanza, env: &Env<'_>) -> bool {
-        if self.exists() || self.granted.is_empty() || self.writing.is_busy() {
-            return false;
-        }
-
-        let is_disco = stanza.is_request()
-            && stanza
-                .payload
-                .as_ref()
-                .is_some_and(|it| *it.ns == *ns::DISCO_INFO);
-        let is_of_user = stanza
-            .from
-            .as_ref()
-            .is_some_and(|from| !env.options.is_host_address(from));
-        // A message of the API has a trace for whose result the API waits.
-        let is_of_api =
-            stanza.kind == Kind::Message(MessageType::Groupchat) && stanza.trace.is_awaited();
-
-        is_of_api
-            || is_of_user && (is_disco || stanza.kind == Kind::Presence(PresenceType::Available))
+        !self.exists()
+            && !self.granted.is_empty()
+            && !self.writing.is_busy()
+            && is_first_use(stanza, env)
     }
 
     /// Creates a granted room when a user wants to enter it. Otherwise the first user would own it,
@@ -391,4 +376,24 @@ impl Room {
         step.persist(self.writes_for_whole_room(&config));
         self.reconfigure(config, None, step);
     }
+}
+
+/// Whether a user asks for a room or enters it, or the API writes to it.
+pub(super) fn is_first_use(stanza: &Stanza, env: &Env<'_>) -> bool {
+    let is_disco = stanza.is_request()
+        && stanza
+            .payload
+            .as_ref()
+            .is_some_and(|it| *it.ns == *ns::DISCO_INFO);
+    let is_of_user = stanza
+        .from
+        .as_ref()
+        .is_some_and(|from| !env.options.is_host_address(from));
+    // A message of the API has a trace for whose result the API waits.
+    let is_of_api =
+        stanza.kind == Kind::Message(MessageType::Groupchat) && stanza.trace.is_awaited();
+    let enters =
+        stanza.kind == Kind::Presence(PresenceType::Available) || is_mucsub(stanza, "subscribe");
+
+    is_of_api || is_of_user && (is_disco || enters)
 }

@@ -231,7 +231,7 @@ impl Room {
             .filter_map(|(user, it)| Some((user, it.subscription.as_ref()?)))
     }
 
-    pub(super) fn subscription(&self, user: &BareJid) -> Option<&Subscription> {
+    pub(crate) fn subscription(&self, user: &BareJid) -> Option<&Subscription> {
         self.subscriber(user)?.subscription.as_ref()
     }
 

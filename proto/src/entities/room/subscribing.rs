@@ -92,6 +92,13 @@ impl Room {
         };
 
         if !self.exists() && !is_server {
+            // A filter has decided only on the creator.
+            if request.user != sender.account
+                && self.is_guarded_from(&Requester::of(&request.user), step)
+            {
+                let text = "Create this room before you subscribe another user to it.";
+                return Err(Condition::ItemNotFound.text(text));
+            }
             self.may_enter(&client(sender)?, &request.jid, None, step)?;
             self.create_for(sender, step);
             self.create_key(step);

@@ -47,17 +47,20 @@ impl Room {
         // `options.domain` is `Some` for a domain that this service hosts.
         let is_guest = x.is_some_and(|x| x.has_child("guest", ns::GUEST));
         let has_account = options.domain(home).is_some() && !is_guest && !crosses_quota;
-        let may = match options
+        let creators = options
             .conference(service)
             .map(|domain| domain.room_creators)
-            .unwrap_or_default()
-        {
+            .unwrap_or_default();
+        let may = match creators {
+            RoomCreators::Admins => false,
             RoomCreators::Accounts => has_account,
             RoomCreators::Components => has_account || options.component(home).is_some(),
             RoomCreators::Anyone => true,
         };
 
-        let text = if crosses_quota {
+        let text = if creators == RoomCreators::Admins {
+            "This room does not exist. Only administrators can create rooms here."
+        } else if crosses_quota {
             "This room does not exist. You can create rooms only at the service of your own domain."
         } else {
             "This room does not exist. You need an account on this server to create it."

@@ -1,48 +1,40 @@
-//! The action `ask`: an outside service, a *filter*, passes, refuses or changes a message.
+//! The action `ask`: an outside service, a *filter*, passes or refuses a stanza, changes a message,
+//! or answers a request.
 //!
-//! The entity gets the [`Question`] before the step that handles the message, and the input waits
-//! for the answer. [`FilterAnswer::apply`] then writes the answer into the input. So the step
+//! The entity gets the [`Question`] before the step that handles the stanza, and the input waits
+//! for the answer. [`Question::apply`] then writes the answer into the input. So the step
 //! depends on its input alone, and checks a changed message like any other.
+//!
+//! The first entity asks about a message or a contact request, because it stores them. A hosted
+//! receiver asks about a join or a request, because only it knows its occupants, bans and blocks.
 
-use jid::Jid;
+use jid::{BareJid, Jid};
 use minidom::Element;
-use serde::Deserialize;
 
-use super::stanzas::is_from_foreign_room;
-use super::{of_incoming, of_outgoing, of_room};
+pub use super::answer::FilterAnswer;
+use super::answer::{self, remove_marks, result_of};
+use super::stanzas::{is_for_other_entity, is_from_foreign_room, of_service_request};
+use super::{enforce, of_incoming, of_outgoing, of_room};
 use crate::entities::hooks::Verdict;
-use crate::entities::machine::{Env, Input};
+use crate::entities::machine::{Env, Input, Machine, Step};
 use crate::entities::room::Room;
+use crate::entities::room::affiliations::{Affiliation, Role};
 use crate::entities::session::{Session, SmEvent};
 use crate::model::classify::{Content, classify};
-use crate::model::groups::clean_name;
-use crate::model::rules::{Decision, Rule};
+use crate::model::options::HostKind;
+use crate::model::rule_evaluation::{host_of, is_mucsub};
+use crate::model::rules::{Decision, Topic};
 use crate::ns;
-use crate::stanza::{Condition, ErrorType, Facts, Kind, Stanza};
+use crate::stanza::{Condition, Facts, Kind, PresenceType, Stanza};
 use crate::xml::limits::Limits;
-use crate::xml::reader::{Event, Reader};
-use crate::xml::stream::Profile;
-use crate::xml::{Build, el, writer};
 
-/// The internal child of a message that a filter has stopped.
-const STOPPED: &str = "stopped-by-filter";
-/// The formatted copy of a body (XEP-0071).
-const XHTML: &str = "http://jabber.org/protocol/xhtml-im";
 /// A message with no other children causes no question.
 const UNASKED: Facts = Facts::INCIDENTAL
     .union(Facts::RECEIPT)
     .union(Facts::MARKER)
     .union(Facts::ERROR);
-/// The children that servers add or route by. A filter can neither add nor remove them.
-const PROTECTED: Facts = Facts::STANZA_ID
-    .union(Facts::DELAY)
-    .union(Facts::OCCUPANT)
-    .union(Facts::MUC_USER)
-    .union(Facts::CARBON)
-    .union(Facts::RESULT)
-    .union(Facts::PUBSUB_EVENT);
 
-/// A message on which a filter must decide.
+/// A stanza on which a filter must decide.
 #[derive(Clone, Debug)]
 pub struct Question {
     /// The name of the filter in the settings.
@@ -51,82 +43,300 @@ pub struct Question {
     pub rule: String,
     /// The owner of the rule's list.
     pub owner: String,
-    /// The message, with both addresses.
-    pub message: Stanza,
+    /// What the filter decides on.
+    pub topic: Topic,
+    /// The stanza, with both addresses.
+    pub stanza: Stanza,
+    /// The sender, or the user whom a moderator subscribes to a room.
+    pub user: BareJid,
+    /// The room of a join, or the hosted room that gets a request.
+    pub room: Option<BareJid>,
+    /// The nickname that the user asks for, or else has in that room.
+    pub nickname: Option<String>,
+    /// The user's present affiliation and role, if the room is hosted.
+    pub standing: Option<(Affiliation, Role)>,
 }
 
 impl Question {
-    /// The next question for an input of an account. `asked` names the filters that have answered.
+    /// The next question for an input of an account. `asked` has the [keys](Self::key) of the
+    /// questions that have an answer.
     pub fn at_account(
         session: &Session,
         input: &Input,
         asked: &[String],
         env: &Env<'_>,
     ) -> Option<Self> {
-        let message = match input {
+        let stanza = match input {
             Input::Client { sid, stanza }
             | Input::SmEvent {
                 sid,
                 event: SmEvent::Stanza(_, stanza),
                 ..
-            } if needs_answer(stanza) => {
-                let to = stanza.to.as_ref()?;
-                let to = env.options.respelled(to).unwrap_or_else(|| to.clone());
-                stanza
-                    .clone()
-                    .with_from(session.resources.get(*sid)?.jid.clone())
-                    .with_to(to)
+            } if !topics(stanza).is_empty() => {
+                let to = match &stanza.to {
+                    Some(to) => env.options.respelled(to).unwrap_or_else(|| to.clone()),
+                    None if stanza.is_request() => session.address.clone().into(),
+                    None => return None,
+                };
+                let from: Jid = match stanza.kind {
+                    Kind::Presence(PresenceType::Subscribe) => session.address.clone().into(),
+                    _ => session.resources.get(*sid)?.jid.clone().into(),
+                };
+                stanza.clone().with_from(from).with_to(to)
             }
-            Input::Stanza(stanza)
-                if arrives_unasked(stanza, env)
-                    || is_from_foreign_room(stanza, env.options) && needs_answer(stanza) =>
-            {
-                return Self::first(&of_incoming(session, stanza, env), stanza, asked);
+            Input::Stanza(stanza) if is_asked_on_arrival(session, stanza, env) => {
+                // A request to an account is no way into a room.
+                let topic = *topics(stanza).last()?;
+                let decision = of_incoming(session, stanza, env);
+                return Self::first(&decision, stanza, &[topic], asked);
             }
-            Input::Stanza(stanza) => session.submitted(stanza, env).filter(needs_answer)?,
+            Input::Stanza(stanza) => session.submitted(stanza, env)?,
             _ => return None,
         };
-        Self::first(&of_outgoing(session, &message, env), &message, asked)
+
+        let topics = topics(&stanza);
+        if !matches!(topics, [Topic::Message | Topic::Subscription])
+            && is_for_other_entity(&stanza, env.options)
+        {
+            return None;
+        }
+        Self::first(&of_outgoing(session, &stanza, env), &stanza, topics, asked)
     }
 
-    /// The next question for an input of a room.
-    pub fn at_room(room: &Room, input: &Input, asked: &[String], env: &Env<'_>) -> Option<Self> {
+    /// The next question for a stanza to a room.
+    pub fn at_room(room: &Room, stanza: &Stanza, asked: &[String], env: &Env<'_>) -> Option<Self> {
+        if !matches!(stanza.kind, Kind::Message(_)) {
+            return Self::in_room(room, stanza, &of_room(room, stanza, env), asked, env);
+        }
+
         // Only the room knows the receiver of a private message.
-        let is_private =
-            |it: &Stanza| it.to.as_ref().is_some_and(|to| to.is_full()) && needs_answer(it);
-        match input {
-            Input::Stanza(stanza) if arrives_unasked(stanza, env) || is_private(stanza) => {
-                Self::first(&of_room(room, stanza, env), stanza, asked)
-            }
-            _ => None,
+        let is_private = stanza.to.as_ref().is_some_and(|to| to.is_full());
+        if !arrives_unasked(stanza, env) && !is_private || topics(stanza).is_empty() {
+            return None;
+        }
+        let decision = of_room(room, stanza, env);
+        Self::first(&decision, stanza, &[Topic::Message], asked)
+    }
+
+    /// The next question for a presence or an IQ to a room.
+    fn in_room(
+        room: &Room,
+        stanza: &Stanza,
+        decision: &Decision,
+        asked: &[String],
+        env: &Env<'_>,
+    ) -> Option<Self> {
+        let from = stanza.from.as_ref()?;
+        if decision.matches.is_empty() || answer::is_stopped(stanza) {
+            return None;
+        }
+
+        let entry = room.entry_of(stanza, env);
+        let is_request = topics(stanza).contains(&Topic::Request)
+            && room.serves_request(stanza, env)
+            && !room.bars(from, env);
+        let topics = entry.iter().map(|it| it.topic);
+        let topics = Vec::from_iter(topics.chain(is_request.then_some(Topic::Request)));
+        let question = Self::first(decision, stanza, &topics, asked)?;
+
+        let entry = entry.filter(|it| it.topic == question.topic);
+        let user = entry.as_ref().map_or(from, |it| &it.user);
+        let (affiliation, occupant) = room.standing_of(user, env);
+        let subscribed = || Some(room.subscription(&user.to_bare())?.nick.clone());
+        let present = || occupant.map(|it| it.nick().to_owned()).or_else(subscribed);
+        Some(Self {
+            user: user.to_bare(),
+            room: Some(room.address.clone()),
+            nickname: question.nickname.clone().or_else(present),
+            standing: Some((affiliation, occupant.map_or(Role::None, |it| it.role))),
+            ..question
+        })
+    }
+
+    /// The next question for a stanza to a host, or to a node of a service.
+    pub fn at_service(stanza: &Stanza, asked: &[String], env: &Env<'_>) -> Option<Self> {
+        let decision = of_service_request(stanza, env);
+        if decision.matches.is_empty() || topics(stanza).is_empty() {
+            return None;
+        }
+        Self::first(&decision, stanza, &[Topic::Request], asked)
+    }
+
+    fn first(
+        decision: &Decision,
+        stanza: &Stanza,
+        topics: &[Topic],
+        asked: &[String],
+    ) -> Option<Self> {
+        let (topic, filter, found) = topics.iter().find_map(|topic| {
+            decision.asking(*topic).find_map(|it| {
+                let filter = it.rule().asks()?;
+                (!asked.contains(&key(filter, *topic))).then_some((*topic, filter, it))
+            })
+        })?;
+
+        let room = stanza.to.as_ref();
+        let room = room.filter(|_| matches!(topic, Topic::Join | Topic::NewRoom));
+        let nickname = room.and_then(|to| match to.resource() {
+            Some(nick) => Some(nick.as_str().to_owned()),
+            None => Some(
+                stanza
+                    .child("subscribe", ns::MUCSUB)?
+                    .attr("nick")?
+                    .to_owned(),
+            ),
+        });
+        Some(Self {
+            filter: filter.clone(),
+            rule: found.rule().name.clone(),
+            owner: found.list.owner.clone(),
+            topic,
+            stanza: stanza.clone(),
+            user: stanza.from.as_ref()?.to_bare(),
+            room: room.map(Jid::to_bare),
+            nickname,
+            standing: None,
+        })
+    }
+
+    /// Tells the question apart from the others about the same input.
+    pub fn key(&self) -> String {
+        key(&self.filter, self.topic)
+    }
+
+    /// The stanza as the filter gets it. Only a message keeps its passwords, because the filter can
+    /// replace its children.
+    pub fn shown(&self) -> Stanza {
+        let mut stanza = self.stanza.without_internal().into_owned();
+        if self.topic != Topic::Message {
+            let mut children = stanza.children();
+            children.iter_mut().for_each(remove_passwords);
+            stanza.set_children(&children);
+        }
+        stanza
+    }
+
+    /// Whether the answer suits the topic, and its XML is valid.
+    pub fn accepts(&self, answer: &FilterAnswer, limits: &Limits) -> bool {
+        self.answered(answer, &self.stanza, limits).is_some()
+    }
+
+    fn answered(&self, answer: &FilterAnswer, stanza: &Stanza, limits: &Limits) -> Option<Stanza> {
+        match answer {
+            FilterAnswer::Change { .. } if self.topic != Topic::Message => None,
+            FilterAnswer::Answer { .. } if self.topic != Topic::Request => None,
+            _ => answer.written_into(stanza, limits),
         }
     }
 
-    fn first(decision: &Decision, message: &Stanza, asked: &[String]) -> Option<Self> {
-        decision.matches.iter().find_map(|it| {
-            let filter = it
-                .rule()
-                .asks()
-                .filter(|name| !asked.contains(name))?
-                .clone();
-            Some(Self {
-                filter,
-                rule: it.rule().name.clone(),
-                owner: it.list.owner.clone(),
-                message: message.clone(),
-            })
-        })
+    /// Writes the answer into the stanza of the input. One that the question does not
+    /// [accept](Self::accepts) counts as [`FilterAnswer::Unavailable`].
+    pub fn apply(&self, answer: &FilterAnswer, stanza: &mut Stanza, limits: &Limits) {
+        match self.answered(answer, stanza, limits) {
+            Some(new) => *stanza = new,
+            None => self.apply(&FilterAnswer::Unavailable, stanza, limits),
+        }
+        // See `enforce_in_room`.
+        if self.standing.is_some() && matches!(answer, FilterAnswer::Pass) {
+            answer::mark_passed(stanza, &self.key());
+        }
     }
 }
 
-fn needs_answer(stanza: &Stanza) -> bool {
-    matches!(stanza.kind, Kind::Message(_))
-        && !UNASKED.contains(stanza.facts)
-        && classify(stanza).content != Content::Typing
-        && stanza.child(STOPPED, ns::INSPECTION).is_none()
+fn key(filter: &str, topic: Topic) -> String {
+    format!("{filter} {}", topic.name())
 }
 
-/// Whether a routed stanza needs an answer, and has passed no hosted account or room.
+/// Empties the passwords of rooms and accounts. An app's own elements stay as they are.
+fn remove_passwords(payload: &mut Element) {
+    fn visit(element: &mut Element, is_of_server: bool) {
+        let is_secret = match element.name() {
+            "password" => true,
+            "field" => element
+                .attr("var")
+                .is_some_and(|var| var.contains("password") || var.ends_with("_roomsecret")),
+            _ => false,
+        };
+        let is_flag = element.attr("var") == Some("muc#roomconfig_passwordprotectedroom");
+        let is_of_server = is_of_server || HAVE_PASSWORDS.contains(&element.ns().as_str());
+
+        if is_of_server && is_secret && !is_flag {
+            element.take_nodes();
+        } else if is_of_server {
+            element.attrs_mut().remove("", "password");
+        }
+        for child in element.children_mut() {
+            visit(child, is_of_server);
+        }
+    }
+    const HAVE_PASSWORDS: [&str; 7] = [
+        ns::MUC,
+        ns::MUC_OWNER,
+        ns::MUCSUB,
+        ns::BOOKMARKS,
+        ns::STORAGE_BOOKMARKS,
+        ns::REGISTER,
+        ns::COMMANDS,
+    ];
+
+    visit(payload, false);
+}
+
+/// What the rules can ask about a stanza, as far as the stanza itself tells. Answers and leaves
+/// have no topic, so a filter cannot delay or prevent them.
+fn topics(stanza: &Stanza) -> &'static [Topic] {
+    let is_askable = || {
+        let payload = stanza.payload.as_ref();
+        payload.is_some_and(|it| !it.ns.starts_with(ns::INTERNAL))
+            && !is_mucsub(stanza, "unsubscribe")
+    };
+    let topics: &[Topic] = match stanza.kind {
+        Kind::Message(_)
+            if !UNASKED.contains(stanza.facts) && classify(stanza).content != Content::Typing =>
+        {
+            &[Topic::Message]
+        }
+        Kind::Presence(PresenceType::Subscribe) => &[Topic::Subscription],
+        Kind::Presence(PresenceType::Available) if stanza.facts.contains(Facts::MUC) => {
+            &[Topic::Join]
+        }
+        Kind::Iq(_) if !stanza.is_request() || !is_askable() => return &[],
+        Kind::Iq(_) if is_mucsub(stanza, "subscribe") => &[Topic::Join, Topic::Request],
+        Kind::Iq(_) => &[Topic::Request],
+        Kind::Message(_) | Kind::Presence(_) => return &[],
+    };
+
+    if answer::is_stopped(stanza) {
+        &[]
+    } else {
+        topics
+    }
+}
+
+/// Whether an account asks about a routed stanza, because no other entity has.
+fn is_asked_on_arrival(session: &Session, stanza: &Stanza, env: &Env<'_>) -> bool {
+    let Some(from) = &stanza.from else {
+        return false;
+    };
+    let is_of_foreign_room = || is_from_foreign_room(stanza, env.options);
+
+    match stanza.kind {
+        Kind::Message(_) => arrives_unasked(stanza, env) || is_of_foreign_room(),
+        Kind::Presence(PresenceType::Subscribe) => host_of(from, env.options).is_none(),
+        Kind::Iq(_) if stanza.is_request() => {
+            let is_first = match host_of(from, env.options) {
+                None => true,
+                Some(HostKind::Users) => from.node().is_some(),
+                Some(_) => is_of_foreign_room(),
+            };
+            // A filter must not answer for a user who has blocked the sender.
+            is_first && !env.features.withholds(session, stanza, env)
+        }
+        Kind::Presence(_) | Kind::Iq(_) => false,
+    }
+}
+
+/// Whether a routed message has passed no hosted account or room, and a user may have written it.
 fn arrives_unasked(stanza: &Stanza, env: &Env<'_>) -> bool {
     let is_first =
         |from: &Jid| from.node().is_none() || env.options.host(from.domain().as_str()).is_none();
@@ -140,173 +350,75 @@ fn arrives_unasked(stanza: &Stanza, env: &Env<'_>) -> bool {
         .from
         .as_ref()
         .is_some_and(|from| is_first(from) && !is_generated(from))
-        && needs_answer(stanza)
 }
 
-/// The decision of a filter, in the form of its JSON.
-#[derive(Clone, Debug, Deserialize)]
-#[serde(tag = "action", rename_all = "lowercase")]
-pub enum FilterAnswer {
-    /// The later rules decide.
-    Pass,
-    /// The message is discarded without an error.
-    Drop,
-    /// The sender gets `policy-violation`.
-    Refuse {
-        /// The text of the error. It is cut after 255 bytes.
-        reason: Option<String>,
-    },
-    /// The rules decide on the changed message.
-    Change {
-        /// The text that replaces all bodies.
-        body: Option<String>,
-        /// The XML that replaces the children.
-        payload: Option<String>,
-    },
-    /// No decision has come. The sender gets `resource-constraint`, and can try again.
-    #[serde(skip)]
-    Unavailable,
-}
+/// [`enforce`] at a room, which also sends the result of a filter.
+///
+/// A presence or a request can wait between its question and its step, for example for the store.
+/// The room can begin or end meanwhile, so the step refuses a stanza that lacks an answer now.
+pub(crate) fn enforce_in_room(
+    decision: &Decision,
+    stanza: &mut Stanza,
+    room: &Room,
+    step: &mut Step<'_, Room>,
+) -> Verdict {
+    if matches!(stanza.kind, Kind::Message(_)) || !step.options.rules.asks() {
+        return enforce(decision, stanza, step);
+    }
 
-impl FilterAnswer {
-    /// Writes the answer into a message. A [change](changed) that is invalid counts as
-    /// [`Self::Unavailable`].
-    pub fn apply(&self, message: &mut Stanza, limits: &Limits) {
-        let stopped = |how: &str| el(STOPPED, ns::INSPECTION).with("how", how);
-        match self {
-            Self::Pass => {}
-            Self::Drop => message.push(&stopped("drop")),
-            Self::Refuse { reason } => message.push(
-                &stopped("refuse").text_of(clean_name(reason.as_deref().unwrap_or_default())),
-            ),
-            Self::Unavailable => message.push(&stopped("wait")),
-            Self::Change { body, payload } => {
-                match changed(message, body.as_deref(), payload.as_deref(), limits) {
-                    Some(new) => *message = new,
-                    None => Self::Unavailable.apply(message, limits),
-                }
-            }
+    // No filter has been asked, so the room must not serve the request either.
+    if decision.asking(Topic::Request).next().is_some()
+        && topics(stanza).contains(&Topic::Request)
+        && room.serves_request(stanza, step)
+        && stanza.from.as_ref().is_some_and(|it| room.bars(it, step))
+    {
+        return Verdict::Refuse(Condition::Forbidden.text("You have no access to this room."));
+    }
+
+    let mut passed = answer::passed(stanza);
+    while let Some(open) = Question::in_room(room, stanza, decision, &passed, step) {
+        // A subscription that has created the room runs again, for example after a failover.
+        let is_of_creator = open.topic == Topic::Join
+            && passed.contains(&key(&open.filter, Topic::NewRoom))
+            && stanza
+                .from
+                .as_ref()
+                .is_some_and(|it| room.own_affiliation(&it.to_bare()) == Affiliation::Owner);
+        if !is_of_creator {
+            return answer::unavailable(stanza);
         }
+        passed.push(open.key());
     }
+
+    if let Some(result) = result_of(decision, stanza) {
+        step.route(result);
+    }
+    let verdict = enforce(decision, stanza, step);
+    // The room relays this request, and the account of an occupant takes only one child.
+    if stanza.is_request() && stanza.to.as_ref().is_some_and(Jid::is_full) {
+        remove_marks(stanza);
+    }
+    verdict
 }
 
-/// The message with new content. `None`: the change is empty, or a client could
-/// not send the result.
-pub fn changed(
-    message: &Stanza,
-    body: Option<&str>,
-    payload: Option<&str>,
-    limits: &Limits,
-) -> Option<Stanza> {
-    body.or(payload)?;
-    let is_protected = |it: &Element| {
-        it.ns().starts_with(ns::INTERNAL) || Facts::of(it.name(), &it.ns()).intersects(PROTECTED)
-    };
-    let (kept, mut content): (Vec<_>, Vec<_>) =
-        message.children().into_iter().partition(is_protected);
-    if let Some(payload) = payload {
-        content = read_children(payload.as_bytes(), limits)?;
-        content.retain(|it| !is_protected(it));
+/// Applies the answers to [`Question::at_service`]. Returns whether the stanza continues.
+pub(crate) fn enforce_at_service(stanza: &mut Stanza, step: &mut Step<'_, impl Machine>) -> bool {
+    let decision = of_service_request(stanza, step);
+    if let Some(result) = result_of(&decision, stanza) {
+        step.route(result);
     }
-    if let Some(body) = body {
-        content.retain(|it| !it.is("body", ns::CLIENT) && !it.is("html", XHTML));
-        content.insert(0, el("body", ns::CLIENT).text_of(body));
-    }
-    let mut xml = Vec::new();
-    let mut new = message.clone();
-    for it in content.iter() {
-        writer::element(it, ns::CLIENT, &mut xml);
-    }
-    new.set_children(read_children(&xml, limits)?.iter().chain(&kept));
-    Some(new).filter(|new| new.inner.len() <= limits.stanza_bytes_max.max(message.inner.len()))
-}
 
-/// Reads the children of a message as if a client had sent them. The reader removes
-/// internal elements.
-fn read_children(xml: &[u8], limits: &Limits) -> Option<Vec<Element>> {
-    let whole = [&b"<message>"[..], xml, b"</message>"].concat();
-    let mut reader = Reader::of_messages(limits);
-    let mut rest = &whole[..];
-    reader.skip_oversized(Profile::Client);
-    match reader.read(&mut rest) {
-        Ok(Some(Event::Stanza(message))) if rest.is_empty() => Some(message.children()),
-        _ => None,
+    match enforce(&decision, stanza, step) {
+        Verdict::Pass => return true,
+        Verdict::Drop => {}
+        Verdict::Refuse(error) => step.refuse(stanza, error),
     }
-}
-
-/// The rule that stops this stanza, or the first one that asks if a filter has stopped it.
-pub(crate) fn refusing_rule<'a>(decision: &'a Decision, stanza: &Stanza) -> Option<&'a Rule> {
-    let asking = decision
-        .matches
-        .iter()
-        .map(|it| it.rule())
-        .find(|rule| rule.asks().is_some());
-    let is_stopped = || {
-        stanza
-            .child(STOPPED, ns::INSPECTION)
-            .is_some_and(|it| it.attr("how") != Some("wait"))
-    };
-    asking
-        .filter(|_| is_stopped())
-        .or_else(|| decision.stopped_by())
-}
-
-/// The verdict on a message that a filter has stopped.
-pub(super) fn filter_verdict(decision: &Decision, message: &Stanza) -> Option<Verdict> {
-    decision.matches.iter().find_map(|it| it.rule().asks())?;
-    let stopped = message.child(STOPPED, ns::INSPECTION)?;
-    Some(Verdict::Refuse(
-        match (stopped.attr("how"), stopped.text()) {
-            (Some("drop"), _) => return Some(Verdict::Drop),
-            (Some("wait"), _) => {
-                let text = "The server cannot check this message now. Please try again later.";
-                Condition::ResourceConstraint
-                    .text(text)
-                    .of_type(ErrorType::Wait)
-            }
-            (_, reason) if reason.is_empty() => decision.error(),
-            (_, reason) => Condition::PolicyViolation
-                .text(reason)
-                .of_type(ErrorType::Cancel),
-        },
-    ))
+    false
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn change(children: &str, body: Option<&str>, payload: Option<&str>) -> Option<String> {
-        let message = Stanza::parse(
-            format!("<message xmlns='jabber:client'>{children}</message>").as_bytes(),
-        )
-        .unwrap();
-        changed(&message, body, payload, &Limits::DEFAULT)
-            .map(|it| String::from_utf8_lossy(&it.inner).into())
-    }
-
-    #[test]
-    fn a_new_body_replaces_each_copy_of_the_text() {
-        let old = format!(
-            "<body>a</body><body xml:lang='it'>b</body><html xmlns='{XHTML}'/><thread>t</thread>"
-        );
-        assert_eq!(
-            change(&old, Some("c"), None).unwrap(),
-            "<body>c</body><thread>t</thread>"
-        );
-    }
-
-    #[test]
-    fn a_change_keeps_the_elements_of_servers_and_adds_none() {
-        let kept = "<delay xmlns='urn:xmpp:delay'/><submit xmlns='urn:muster:inspection:0'/>";
-        let forged = "<stanza-id xmlns='urn:xmpp:sid:0'/><sent xmlns='urn:xmpp:carbons:2'/>\
-            <occupant-id xmlns='urn:xmpp:occupant-id:0'/><x xmlns='http://jabber.org/protocol/muc#user'/>\
-            <a xmlns='b'><author xmlns='urn:muster:author'/></a>";
-        assert_eq!(
-            change(&format!("<body/>{kept}"), None, Some(forged)),
-            Some(format!("<a xmlns='b'/>{kept}"))
-        );
-    }
 
     #[test]
     fn a_client_cannot_avoid_the_question_by_the_form_of_its_message() {
@@ -323,26 +435,11 @@ mod tests {
             ),
         ] {
             let xml = format!("<message xmlns='jabber:client' type='{kind}'>{children}</message>");
-            assert!(
-                needs_answer(&Stanza::parse(xml.as_bytes()).unwrap()),
+            assert_eq!(
+                topics(&Stanza::parse(xml.as_bytes()).unwrap()),
+                [Topic::Message],
                 "{xml}"
             );
         }
-    }
-
-    #[test]
-    fn a_change_has_the_limits_of_a_client() {
-        let deep = "<a>".repeat(100) + &"</a>".repeat(100);
-        for payload in ["<a>", "</message><message to='a@b'>", "<!-- a -->", &deep] {
-            assert_eq!(change("", None, Some(payload)), None, "{payload}");
-        }
-        assert_eq!(
-            [
-                change("", Some(&"a".repeat(300_000)), None),
-                change("", None, None)
-            ],
-            [None, None]
-        );
-        assert!(change("", Some("\0"), None).is_none_or(|it| !it.contains('\0')));
     }
 }

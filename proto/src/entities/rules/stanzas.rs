@@ -6,14 +6,13 @@ use jid::Jid;
 use crate::entities::hooks::Verdict;
 use crate::entities::machine::Env;
 use crate::entities::room::Room;
-use crate::entities::room::affiliations::Affiliation;
 use crate::entities::session::{Session, indirect_receivers};
 use crate::model::author;
 use crate::model::classify::{Content, classify};
 use crate::model::domains::DomainRef;
 use crate::model::options::{HostKind, Options};
 use crate::model::rule_evaluation::{Traffic, host_of};
-use crate::model::rules::{Action, Decision, Rule, TrafficKind};
+use crate::model::rules::{Action, Decision, Rule, Topic, TrafficKind};
 use crate::stanza::{Facts, Kind, MessageType, PresenceType, Stanza};
 
 /// Decides on a stanza that an account sends. An invitation through a room must also be permitted
@@ -28,10 +27,29 @@ pub fn of_outgoing(session: &Session, stanza: &Stanza, env: &Env<'_>) -> Decisio
         vec![]
     };
     let decide = |to| session.decide(Traffic { to, ..traffic }, env);
-    invited
+    let decision = invited
         .iter()
         .map(decide)
-        .fold(decide(traffic.to), Decision::and_indirect)
+        .fold(decide(traffic.to), Decision::and_indirect);
+
+    if stanza.is_request() && is_for_other_entity(stanza, env.options) {
+        decision.before_questions()
+    } else {
+        decision
+    }
+}
+
+/// Whether the stanza goes to a hosted room, or to a hosted account other than the sender's.
+pub(super) fn is_for_other_entity(stanza: &Stanza, options: &Options) -> bool {
+    let (Some(from), Some(to)) = (&stanza.from, &stanza.to) else {
+        return false;
+    };
+    to.node().is_some()
+        && to.as_bare_str() != from.as_bare_str()
+        && matches!(
+            host_of(to, options),
+            Some(HostKind::Users | HostKind::Rooms)
+        )
 }
 
 /// Decides on a stanza to an account, unless its sender has done so. The [authors](author)
@@ -71,7 +89,7 @@ pub fn of_incoming(session: &Session, stanza: &Stanza, env: &Env<'_>) -> Decisio
             .matches
             .retain(|it| it.list.owner == traffic.to.domain().as_str());
     } else {
-        direct = first_or_stopping(direct, traffic.from, host);
+        direct = first_or_stopping(direct, &traffic, host);
     }
     direct.and(authors.iter().map(of_author))
 }
@@ -127,24 +145,50 @@ pub(super) fn is_from_foreign_room(stanza: &Stanza, options: &Options) -> bool {
 }
 
 /// Decides on a stanza to a room, unless its sender has done so. A private stanza must also be
-/// permitted to the occupant.
+/// permitted to the occupant, and a way into the room must also be permitted as a join.
 pub fn of_room(room: &Room, stanza: &Stanza, env: &Env<'_>) -> Decision {
     let Some(traffic) = Traffic::of(stanza, env.options) else {
         return Decision::default();
     };
+    let mut as_stanza = of_room_traffic(room, stanza, traffic, env);
+    let Some(entry) = room.entry_of(stanza, env) else {
+        return as_stanza;
+    };
+
+    // A rule for the stanza's own kinds has been counted and applied.
+    let mut as_join = room.decide_entry(&entry, Some(stanza), env);
+    for it in &mut as_join.matches {
+        it.is_counted = it.rule().kind_bits() & traffic.kinds != 0 && !it.rule().stops();
+    }
+    as_join.matches.retain(|it| {
+        let rule = it.rule();
+        if rule.stops() {
+            // The room refuses a mere reader with its own error.
+            entry.stays
+        } else {
+            !it.is_counted || rule.asks_about(entry.topic)
+        }
+    });
+
+    if !as_join.stops() {
+        as_join.matches.append(&mut as_stanza.matches);
+    }
+    as_join
+}
+
+fn of_room_traffic(room: &Room, stanza: &Stanza, traffic: Traffic<'_>, env: &Env<'_>) -> Decision {
     let host = host_of(traffic.from, env.options);
     let to_room = if host.is_some() && is_decided(stanza, traffic.from, host, env) {
         Decision::default()
     } else {
-        let is_member = !env.options.block_lists.is_empty()
-            && room.own_affiliation(&traffic.from.to_bare()) >= Affiliation::Member;
+        let is_member = room.is_spared_by_lists(traffic.from, env);
         first_or_stopping(
             Traffic {
                 is_member,
                 ..traffic
             }
             .decide(env.options),
-            traffic.from,
+            &traffic,
             host,
         )
     };
@@ -188,9 +232,29 @@ pub(crate) fn of_external(stanza: &Stanza, env: &Env<'_>) -> Decision {
         Some(HostKind::Users | HostKind::Rooms) if it.to.node().is_some() => false,
         host => host.is_none() || !stanza.is_answer(),
     };
+    let Some(traffic) = Traffic::of(stanza, env.options).filter(is_undecided) else {
+        return Decision::default();
+    };
+
+    let decision = traffic.decide(env.options);
+    if stanza.is_request() && env.options.is_host_address(traffic.to) {
+        decision.before_questions()
+    } else {
+        decision
+    }
+}
+
+/// Decides on a request to a host or to a node of a service, if a rule asks a filter about it.
+/// A hosted account has asked about its own requests.
+pub(super) fn of_service_request(stanza: &Stanza, env: &Env<'_>) -> Decision {
+    if !stanza.is_request() || !env.options.rules.asks() {
+        return Decision::default();
+    }
+
     Traffic::of(stanza, env.options)
-        .filter(is_undecided)
-        .map(|it| it.decide(env.options))
+        .filter(|it| host_of(it.from, env.options).is_none())
+        .map(|it| it.decide(env.options).counted())
+        .filter(|it| it.asking(Topic::Request).next().is_some())
         .unwrap_or_default()
 }
 
@@ -234,9 +298,17 @@ fn is_decided(stanza: &Stanza, from: &Jid, host: Option<HostKind>, env: &Env<'_>
 }
 
 /// Omits the matches of a stanza that passes, if an account or a room has sent it. So each
-/// stanza counts once.
-fn first_or_stopping(decision: Decision, from: &Jid, host: Option<HostKind>) -> Decision {
-    if host.is_none() || from.node().is_none() || decision.stops() {
+/// stanza counts once. The receiver of a request needs its matches for the questions.
+fn first_or_stopping(
+    decision: Decision,
+    traffic: &Traffic<'_>,
+    host: Option<HostKind>,
+) -> Decision {
+    if host.is_none() || traffic.from.node().is_none() {
+        decision
+    } else if traffic.stanza.is_some_and(Stanza::is_request) {
+        decision.counted()
+    } else if decision.stops() {
         decision
     } else {
         Decision::default()
@@ -246,7 +318,8 @@ fn first_or_stopping(decision: Decision, from: &Jid, host: Option<HostKind>) -> 
 /// Counts the matches, and gives the verdict for the stanza.
 ///
 /// The end of a subscription and the leave from a room always pass, so that both sides agree. A
-/// rule removes their content.
+/// rule removes their content. A request that a filter has answered is dropped, and the caller
+/// sends [its result](super::result_of).
 pub(crate) fn enforce(decision: &Decision, stanza: &mut Stanza, env: &Env<'_>) -> Verdict {
     use PresenceType::{Available, Subscribe, Unavailable, Unsubscribe, Unsubscribed};
     decision.count();
@@ -257,13 +330,13 @@ pub(crate) fn enforce(decision: &Decision, stanza: &mut Stanza, env: &Env<'_>) -
             Verdict::Drop
         }
     };
-    let Some(verdict) =
-        super::ask::filter_verdict(decision, stanza).or_else(|| decision.stopped_by().map(of_rule))
-    else {
+    let of_filter = super::answer::verdict(decision, stanza);
+    let is_by_filter = of_filter.is_some();
+    let Some(verdict) = of_filter.or_else(|| decision.stopped_by().map(of_rule)) else {
         return Verdict::Pass;
     };
     let [from, to] = [&stanza.from, &stanza.to].map(|it| host_of(it.as_ref()?, env.options));
-    let is_by_text = decision.stopped_by().is_some_and(|it| !it.text.is_empty());
+    let is_by_content = decision.stopped_by().is_some_and(Rule::reads_content);
     let is_stopped_when_empty = |stanza: &mut Stanza| {
         stanza.set_children([]);
         Traffic::of(stanza, env.options).is_some_and(|it| it.decide(env.options).stops())
@@ -278,16 +351,16 @@ pub(crate) fn enforce(decision: &Decision, stanza: &mut Stanza, env: &Env<'_>) -
             return Verdict::Pass;
         }
         // Only the status is forbidden, and the receiver must see the sender go offline.
-        (Kind::Presence(Unavailable), _) if is_by_text => {
+        (Kind::Presence(Unavailable), _) if is_by_content => {
             return if is_stopped_when_empty(stanza) {
                 Verdict::Drop
             } else {
                 Verdict::Pass
             };
         }
-        (Kind::Presence(Available), _) if stanza.facts.contains(Facts::MUC) => true,
+        (Kind::Presence(Available), _) if is_by_filter || stanza.facts.contains(Facts::MUC) => true,
         // A forbidden nickname gets an error, and a forbidden status does not.
-        (Kind::Presence(Available), Some(HostKind::Rooms)) if is_by_text => {
+        (Kind::Presence(Available), Some(HostKind::Rooms)) if is_by_content => {
             is_stopped_when_empty(&mut stanza.clone())
         }
         (Kind::Presence(kind), _) => kind == Subscribe,
@@ -303,7 +376,7 @@ pub(crate) fn enforce(decision: &Decision, stanza: &mut Stanza, env: &Env<'_>) -
     };
     match verdict {
         // Each request needs an answer (RFC 6120 §8.2.3).
-        Verdict::Drop if stanza.is_request() => {
+        Verdict::Drop if stanza.is_request() && super::result_of(decision, stanza).is_none() => {
             Verdict::Refuse(crate::entities::hooks::UNANSWERED.into())
         }
         Verdict::Refuse(error) if gets_error => Verdict::Refuse(error),

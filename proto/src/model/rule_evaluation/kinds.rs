@@ -7,7 +7,7 @@ use crate::model::classify::{Content, classify};
 use crate::model::options::{HostKind, Options};
 use crate::model::rules::TrafficKind;
 use crate::ns;
-use crate::stanza::{Facts, Kind, MessageType, PresenceType, Stanza};
+use crate::stanza::{Facts, IqType, Kind, MessageType, PresenceType, Stanza};
 
 impl<'a> Traffic<'a> {
     /// The traffic of a stanza. `None`: the stanza lacks an address, or no rule exists.
@@ -21,7 +21,7 @@ impl<'a> Traffic<'a> {
         let from = stanza.from.as_ref()?;
         let to = stanza.to.as_ref()?;
         let has = |facts| stanza.facts.intersects(facts);
-        let also = |kind: TrafficKind, is_so: bool| kind.bit() * u8::from(is_so);
+        let also = |kind: TrafficKind, is_so: bool| kind.bit() * u16::from(is_so);
         let kinds = match stanza.kind {
             Kind::Message(_)
                 if has(Facts::PUBSUB_EVENT)
@@ -45,6 +45,11 @@ impl<'a> Traffic<'a> {
                             .as_ref()
                             .is_some_and(|it| *it.ns == *ns::JINGLE),
                     )
+                    // A hosted room decides on a subscription itself, as on a join.
+                    | also(
+                        Room,
+                        is_mucsub(stanza, "subscribe") && host_of(to, options).is_none(),
+                    )
             }
             Kind::Presence(_) if host_of(to, options) == Some(HostKind::Rooms) => Room.bit(),
             Kind::Presence(
@@ -65,6 +70,13 @@ impl<'a> Traffic<'a> {
             room: None,
         })
     }
+}
+
+/// Whether the stanza is the request of MucSub that has this name and changes a subscription.
+pub(crate) fn is_mucsub(stanza: &Stanza, name: &str) -> bool {
+    let payload = stanza.payload.as_ref();
+    stanza.kind == Kind::Iq(IqType::Set)
+        && payload.is_some_and(|it| *it.ns == *ns::MUCSUB && *it.name == *name)
 }
 
 pub(crate) fn host_of(address: &Jid, options: &Options) -> Option<HostKind> {

@@ -1,6 +1,7 @@
 //! Applies the [delivery rules](crate::rules) to traffic, with this node's domains, groups and
 //! block lists.
 
+mod discovery;
 mod exemptions;
 mod kinds;
 mod recorded;
@@ -9,8 +10,9 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 
 use jid::{BareJid, Jid};
 
+pub use self::discovery::announced;
 pub(crate) use self::exemptions::{owners_exempting, without_exemption};
-pub(crate) use self::kinds::host_of;
+pub(crate) use self::kinds::{host_of, is_mucsub};
 pub(crate) use self::recorded::groups_to_record;
 use crate::model::groups::GroupId;
 use crate::model::options::Options;
@@ -25,7 +27,7 @@ pub struct Traffic<'a> {
     /// The receiver.
     pub to: &'a Jid,
     /// One bit for each [`TrafficKind`].
-    pub(crate) kinds: u8,
+    pub(crate) kinds: u16,
     /// The stanza. Without one, no rule with a text matches.
     pub stanza: Option<&'a Stanza>,
     /// Whether the two have a presence subscription, or the receiver has asked for one. `None`: one
@@ -41,10 +43,11 @@ pub struct Traffic<'a> {
 impl<'a> Traffic<'a> {
     /// Any traffic of one kind.
     pub fn new(kind: TrafficKind, from: &'a Jid, to: &'a Jid) -> Self {
+        let implied = TrafficKind::Room.bit() * u16::from(kind == TrafficKind::NewRoom);
         Self {
             from,
             to,
-            kinds: kind.bit(),
+            kinds: kind.bit() | implied,
             stanza: None,
             is_contact: None,
             is_member: false,
@@ -53,14 +56,17 @@ impl<'a> Traffic<'a> {
     }
 
     /// Evaluates the rules, and counts nothing. No rule applies within one account, or between a
-    /// domain and its own addresses.
+    /// domain and its own addresses. The exception is a rule that names the namespace of a user's
+    /// request.
     pub fn decide(&self, options: &Options) -> Decision {
         self.decide_with(&[], options)
     }
 
     /// Like [`Traffic::decide`], as if the sender were still a member of these groups.
     pub(crate) fn decide_with(&self, former_groups: &[GroupId], options: &Options) -> Decision {
-        if options.rules.is_empty() || self.from.as_bare_str() == self.to.as_bare_str() {
+        let is_own_account = self.from.as_bare_str() == self.to.as_bare_str();
+        let is_request = self.stanza.is_some_and(Stanza::is_request);
+        if options.rules.is_empty() || is_own_account && !is_request {
             return Decision::default();
         }
         let mut from = party(self.from, options);
@@ -68,8 +74,12 @@ impl<'a> Traffic<'a> {
         let to = party(self.to, options);
         // The items of a removed account name its domain as their publisher.
         let is_from_server = from.is_server() && former_groups.is_empty();
-        if (is_from_server || to.is_server()) && from.shares_domain(&to) {
-            return Decision::default();
+        if is_own_account || (is_from_server || to.is_server()) && from.shares_domain(&to) {
+            return if is_request && !is_from_server {
+                self.evaluate(&from, &to, true, options)
+            } else {
+                Decision::default()
+            };
         }
         let mutual = self.kinds & (TrafficKind::Presence.bit() | TrafficKind::Room.bit());
         let reverse = Self {
@@ -79,8 +89,8 @@ impl<'a> Traffic<'a> {
             stanza: None,
             ..*self
         };
-        self.evaluate(&from, &to, options)
-            .and((mutual != 0).then(|| reverse.evaluate(&to, &from, options)))
+        self.evaluate(&from, &to, false, options)
+            .and((mutual != 0).then(|| reverse.evaluate(&to, &from, false, options)))
     }
 
     /// Lists apply to single stanzas, and not between occupants. So no entity needs to hear that
@@ -93,7 +103,15 @@ impl<'a> Traffic<'a> {
             && (has(self.from) || rule.both_ways && has(self.to))
     }
 
-    fn evaluate(&self, from: &Party<'_>, to: &Party<'_>, options: &Options) -> Decision {
+    /// `is_own`: the receiver is the sender's own account or server, so only the rules with a
+    /// namespace apply.
+    fn evaluate(
+        &self,
+        from: &Party<'_>,
+        to: &Party<'_>,
+        is_own: bool,
+        options: &Options,
+    ) -> Decision {
         let lists = options.rules.lists();
         let mut matches = vec![];
         let room = self.room.map(|room| party(room, options));
@@ -107,15 +125,19 @@ impl<'a> Traffic<'a> {
                 to.domain().filter(applies),
             ]
         };
-        for list in owners.into_iter().filter_map(|owner| lists.get(owner?)) {
+        let applying = owners.into_iter().filter_map(|owner| lists.get(owner?));
+        for list in applying.filter(|list| !is_own || list.names_namespaces()) {
             for position in list.matches(self.kinds, self.is_contact, self.stanza, from, to) {
                 let rule = &list.rules[position];
-                if !rule.on_list.is_empty() && !self.is_listed(rule, options) {
+                if is_own && rule.namespace.is_empty()
+                    || !rule.on_list.is_empty() && !self.is_listed(rule, options)
+                {
                     continue;
                 }
                 matches.push(Match {
                     list: list.clone(),
                     position,
+                    is_counted: false,
                 });
                 if rule.stops() || rule.decides() && list.owner == ALL_DOMAINS {
                     return Decision { matches };

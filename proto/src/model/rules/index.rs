@@ -10,9 +10,10 @@ use aho_corasick::automaton::Automaton;
 use aho_corasick::nfa::contiguous::NFA;
 use foldhash::fast::RandomState;
 
-use super::{ALL_DOMAINS, Party, Pattern, RULES_MAX, Rule, text};
+use super::names::NamePatterns;
+use super::{ALL_DOMAINS, Party, Pattern, RULES_MAX, Rule, TrafficKind, text};
 use crate::model::groups::GroupId;
-use crate::stanza::Stanza;
+use crate::stanza::{Kind, Stanza};
 
 /// The conditions of a domain's list that an evaluation can visit without a decision: counting
 /// rules, filters and block lists.
@@ -26,7 +27,7 @@ type Bits = [u64; RULES_MAX.div_ceil(64)];
 pub(super) struct SparseBits(Vec<(usize, u64)>);
 
 impl SparseBits {
-    fn push(&mut self, rule: usize) {
+    pub(super) fn push(&mut self, rule: usize) {
         match self.0.last_mut() {
             Some((word, bits)) if *word == rule / 64 => *bits |= 1 << (rule % 64),
             _ => self.0.push((rule / 64, 1 << (rule % 64))),
@@ -41,7 +42,7 @@ impl SparseBits {
 }
 
 /// The rules that have a pattern in `from`, and those that have it in `to`.
-type Sides = [SparseBits; 2];
+pub(super) type Sides = [SparseBits; 2];
 
 /// The checked rules of the cluster or of one domain.
 #[derive(Debug, Default)]
@@ -51,24 +52,50 @@ pub struct RuleList {
     pub(crate) rules: Vec<Rule>,
     pub(super) counters: Vec<Arc<AtomicU64>>,
     addresses: HashMap<String, Sides, RandomState>,
+    hosts: HashMap<String, Sides, RandomState>,
+    names: NamePatterns,
     subdomains: HashMap<String, Sides, RandomState>,
     groups: HashMap<GroupId, Sides, RandomState>,
     /// For each side, the rules that match all external addresses. Then the same
     /// for hosted addresses.
     by_hosted: [[Bits; 2]; 2],
     both_ways: Bits,
-    by_kind: [Bits; 8],
+    by_kind: [Bits; TrafficKind::NewRoom as usize + 1],
     /// The rules for strangers, for contacts, and for traffic to which neither applies.
     by_contact: [Bits; 3],
     by_same_domain: [Bits; 2],
     without_text: Bits,
     /// The search for all texts, and the rules of each.
     texts: Option<(NFA, Vec<SparseBits>)>,
+    without_namespace: Bits,
+    namespaces: HashMap<String, SparseBits, RandomState>,
+    /// The rules that [announce](Rule::announces) namespaces and name some users of a domain.
+    announcing_for: HashMap<String, Sides, RandomState>,
+    announces: bool,
+}
+
+/// The positions of the set bits, in order.
+fn positions(words: impl Iterator<Item = u64>) -> Vec<usize> {
+    let mut positions = vec![];
+    for (word, mut bits) in words.enumerate() {
+        while bits != 0 {
+            positions.push(word * 64 + bits.trailing_zeros() as usize);
+            bits &= bits - 1;
+        }
+    }
+    positions
+}
+
+fn add_sides(sides: Option<&Sides>, all: &mut [Bits; 2]) {
+    if let Some([from, to]) = sides {
+        from.add_to(&mut all[0]);
+        to.add_to(&mut all[1]);
+    }
 }
 
 /// The numbers of the patterns in a text. The matches of a state are read once, so overlapping
 /// patterns do not multiply the cost.
-fn occurring(search: &NFA, text: &[u8]) -> HashSet<usize, RandomState> {
+pub(super) fn occurring(search: &NFA, text: &[u8]) -> HashSet<usize, RandomState> {
     let mut state = search
         .start_state(Anchored::No)
         .expect("an NFA supports unanchored searches");
@@ -128,6 +155,7 @@ impl RuleList {
                 .map_err(|error| error.to_string())?;
             list.texts = Some((search, texts.into_values().collect()));
         }
+        list.names.finish()?;
         Ok(Self {
             counters: rules.iter().map(|_| Arc::default()).collect(),
             rules,
@@ -145,6 +173,11 @@ impl RuleList {
         self.groups.contains_key(id)
     }
 
+    /// Whether a rule has a namespace.
+    pub(crate) fn names_namespaces(&self) -> bool {
+        !self.namespaces.is_empty()
+    }
+
     fn add(&mut self, position: usize, rule: &Rule) -> Result<(), String> {
         rule.check()?;
         let set = |bits: &mut Bits, is_set: bool| {
@@ -155,11 +188,27 @@ impl RuleList {
                 set(&mut sides[side], patterns.is_empty());
             }
             for text in patterns {
-                let forms =
-                    "a bare address, DOMAIN, *.DOMAIN, group:DOMAIN/ID, any:hosted or any:external";
-                match Pattern::parse(text).ok_or_else(|| format!("{text:?} must be {forms}"))? {
+                let forms = "a bare address, NAME*@DOMAIN, DOMAIN, *.DOMAIN, host:DOMAIN, \
+                    group:DOMAIN/ID, any:hosted or any:external";
+                let pattern =
+                    Pattern::parse(text).ok_or_else(|| format!("{text:?} must be {forms}"))?;
+
+                let domain = match &pattern {
+                    Pattern::Address(it) | Pattern::Names(it) => Some(it.domain().as_str()),
+                    Pattern::Group(id) => Some(id.domain.as_str()),
+                    _ => None,
+                };
+                if let Some(domain) = domain.filter(|_| rule.announces()) {
+                    self.announcing_for.entry(domain.into()).or_default()[side].push(position);
+                }
+
+                match pattern {
                     Pattern::Address(it) => {
                         self.addresses.entry(it.to_string()).or_default()[side].push(position)
+                    }
+                    Pattern::Names(it) => self.names.entry(&it)?[side].push(position),
+                    Pattern::Host(it) => {
+                        self.hosts.entry(it.to_string()).or_default()[side].push(position)
                     }
                     Pattern::Subdomains(it) => {
                         self.subdomains.entry(it.to_string()).or_default()[side].push(position)
@@ -174,10 +223,7 @@ impl RuleList {
             }
         }
         for (kind, bits) in self.by_kind.iter_mut().enumerate() {
-            set(
-                bits,
-                rule.kinds.is_empty() || rule.kinds.iter().any(|it| *it as usize == kind),
-            );
+            set(bits, rule.kind_bits() >> kind & 1 == 1);
         }
         for value in [false, true] {
             set(
@@ -192,6 +238,14 @@ impl RuleList {
         set(&mut self.by_contact[2], rule.contact.is_none());
         set(&mut self.both_ways, rule.both_ways);
         set(&mut self.without_text, rule.text.is_empty());
+        set(&mut self.without_namespace, rule.namespace.is_empty());
+        for name in &rule.namespace {
+            self.namespaces
+                .entry(name.clone())
+                .or_default()
+                .push(position);
+        }
+        self.announces |= rule.announces();
         Ok(())
     }
 
@@ -211,12 +265,7 @@ impl RuleList {
     /// The rules whose `from` matches an address, and those whose `to` does.
     pub(crate) fn sides(&self, party: &Party<'_>) -> [Bits; 2] {
         let mut found = self.by_hosted[usize::from(party.domain().is_some())];
-        let mut add = |sides: Option<&Sides>| {
-            if let Some([from, to]) = sides {
-                from.add_to(&mut found[0]);
-                to.add_to(&mut found[1]);
-            }
-        };
+        let mut add = |sides: Option<&Sides>| add_sides(sides, &mut found);
         let host = party.jid.domain().as_str();
         add(self.addresses.get(party.jid.as_bare_str()));
         add(self.addresses.get(host));
@@ -224,6 +273,12 @@ impl RuleList {
             .domain()
             .filter(|name| *name != host)
             .and_then(|name| self.addresses.get(name)));
+        match party.jid.node() {
+            Some(name) => self
+                .names
+                .for_each_match(name.as_str(), host, |it| add(Some(it))),
+            None => add(self.hosts.get(host)),
+        }
         if !self.subdomains.is_empty() {
             for (dot, _) in host.match_indices('.') {
                 add(self.subdomains.get(&host[dot + 1..]));
@@ -244,7 +299,7 @@ impl RuleList {
     /// [`Traffic`](crate::rules::Traffic).
     pub(crate) fn matches(
         &self,
-        kinds: u8,
+        kinds: u16,
         is_contact: Option<bool>,
         stanza: Option<&Stanza>,
         from: &Party<'_>,
@@ -266,11 +321,18 @@ impl RuleList {
         let contact = &self.by_contact[is_contact.map_or(2, usize::from)];
         let domain = &self.by_same_domain[usize::from(from.shares_domain(to))];
         let mut needs_text = 0;
+        let mut needs_namespace = 0;
         for (word, found) in found.iter_mut().enumerate() {
             let reverse = self.both_ways[word] & receiver[0][word] & sender[1][word];
             *found &=
                 (sender[0][word] & receiver[1][word] | reverse) & contact[word] & domain[word];
             needs_text |= *found & !self.without_text[word];
+            needs_namespace |= *found & !self.without_namespace[word];
+        }
+        if needs_namespace != 0 {
+            for (found, rules) in found.iter_mut().zip(self.by_namespace(stanza)) {
+                *found &= rules;
+            }
         }
         let mut by_text = self.without_text;
         if let (Some((search, rules)), Some(stanza), 1..) = (&self.texts, stanza, needs_text) {
@@ -278,14 +340,56 @@ impl RuleList {
                 rules[it].add_to(&mut by_text);
             }
         }
-        let mut positions = vec![];
-        for word in 0..self.rules.len().div_ceil(64) {
-            let mut bits = found[word] & by_text[word];
-            while bits != 0 {
-                positions.push(word * 64 + bits.trailing_zeros() as usize);
-                bits &= bits - 1;
+        positions((0..self.rules.len().div_ceil(64)).map(|word| found[word] & by_text[word]))
+    }
+
+    /// The rules whose condition `namespace` holds.
+    fn by_namespace(&self, stanza: Option<&Stanza>) -> Bits {
+        let mut found = self.without_namespace;
+        let mut add = |name: &str| {
+            if let Some(rules) = self.namespaces.get(name) {
+                rules.add_to(&mut found);
             }
+        };
+
+        match stanza {
+            Some(iq) if matches!(iq.kind, Kind::Iq(_)) => {
+                iq.payload.iter().for_each(|it| add(&it.ns))
+            }
+            Some(stanza) => stanza.children().iter().for_each(|it| add(&it.ns())),
+            None => {}
         }
-        positions
+        found
+    }
+
+    /// Whether a rule [announces](Rule::announces) a namespace.
+    pub(crate) fn announces(&self) -> bool {
+        self.announces
+    }
+
+    /// The rules for requests to an address of the hosted `domain`, in order. A rule of the cluster
+    /// is left out if it names neither that address nor senders of that domain.
+    pub(crate) fn for_requests_to(
+        &self,
+        to: &Party<'_>,
+        domain: &Party<'_>,
+    ) -> impl Iterator<Item = &Rule> {
+        let receiver = self.sides(to);
+        let mut sender = self.sides(domain);
+        add_sides(self.announcing_for.get(domain.jid.as_str()), &mut sender);
+
+        let words = (0..self.rules.len().div_ceil(64)).map(|word| {
+            let towards = |side: usize| {
+                let any_sender = if self.owner == ALL_DOMAINS {
+                    !self.by_hosted[1][side][word]
+                } else {
+                    u64::MAX
+                };
+                receiver[side][word] & (sender[1 - side][word] | any_sender)
+            };
+            (towards(1) | towards(0) & self.both_ways[word])
+                & self.by_kind[TrafficKind::Request as usize][word]
+        });
+        positions(words).into_iter().map(|it| &self.rules[it])
     }
 }

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use arc_swap::{ArcSwap, Guard};
 use parking_lot::{Mutex, MutexGuard};
 
-use super::{ALL_DOMAINS, Rule, RuleList};
+use super::{ALL_DOMAINS, Rule, RuleList, Topic};
 use crate::model::groups::GroupId;
 use crate::stanza::{Condition, ErrorType, StanzaError};
 
@@ -112,6 +112,8 @@ pub struct Match {
     /// The list of the rule.
     pub list: Arc<RuleList>,
     pub(crate) position: usize,
+    /// Another evaluation of the same stanza has counted the match.
+    pub(crate) is_counted: bool,
 }
 
 impl Match {
@@ -153,9 +155,46 @@ impl Decision {
 
     /// Increments the counters of the matching rules.
     pub(crate) fn count(&self) {
-        for Match { list, position } in &self.matches {
-            list.counters[*position].fetch_add(1, Ordering::Relaxed);
+        for it in self.matches.iter().filter(|it| !it.is_counted) {
+            it.list.counters[it.position].fetch_add(1, Ordering::Relaxed);
         }
+    }
+
+    /// The same decision at the receiver of a stanza whose sender has counted all matches but the
+    /// one that stops it.
+    pub(crate) fn counted(mut self) -> Self {
+        for it in &mut self.matches {
+            it.is_counted = !it.rule().stops();
+        }
+        self
+    }
+
+    /// The matches that ask a filter about a topic.
+    ///
+    /// If a later rule stops the stanza, only a changed message or an answer to a request can avoid
+    /// that. The filter of one domain cannot answer a request that another domain stops.
+    pub(crate) fn asking(&self, topic: Topic) -> impl Iterator<Item = &Match> {
+        let stopping = self.matches.last().filter(|it| it.rule().stops());
+        let can_matter = move |it: &Match| match (stopping, topic) {
+            (None, _) | (_, Topic::Message) => true,
+            (Some(last), Topic::Request) => {
+                it.list.owner == ALL_DOMAINS || it.list.owner == last.list.owner
+            }
+            (Some(_), _) => false,
+        };
+
+        self.matches
+            .iter()
+            .filter(move |it| it.rule().asks_about(topic) && can_matter(it))
+    }
+
+    /// The decision on a request whose receiver asks the filters. If one of them can answer it,
+    /// then only the receiver can stop it.
+    pub(crate) fn before_questions(mut self) -> Self {
+        if self.stops() && self.asking(Topic::Request).next().is_some() {
+            self.matches.pop();
+        }
+        self
     }
 
     /// The explanation for the user whose traffic is stopped. It does not name the rule.

@@ -26,12 +26,7 @@ async fn start_filter(scene: &FaultTargets) -> Asked {
         let asked = asked.clone();
         scene.nodes.spawn(place, async move |system| {
             system.ask_filters_with(Box::new(move |id, question: Question| {
-                let number: u64 = question
-                    .message
-                    .child_text("body")
-                    .unwrap()
-                    .parse()
-                    .unwrap();
+                let number: u64 = question.stanza.child_text("body").unwrap().parse().unwrap();
                 asked.lock().entry(number).or_default().push(id);
                 Box::pin(async move {
                     sleep(Duration::from_millis(1_000 + number * 130 % 2_000)).await;
@@ -40,7 +35,10 @@ async fn start_filter(scene: &FaultTargets) -> Asked {
                             body: Some((number / 2).to_string()),
                             payload: None,
                         },
-                        _ => FilterAnswer::Refuse { reason: None },
+                        _ => FilterAnswer::Refuse {
+                            reason: None,
+                            condition: None,
+                        },
                     }
                 })
             }));

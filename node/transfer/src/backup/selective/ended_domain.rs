@@ -73,6 +73,12 @@ impl SavedDomain<'_> {
     }
 
     fn limit_settings(&mut self, removal: &Removal, plan: &mut Plan) {
+        // This value permits less than the default, so it stays if the record or the backup has it.
+        let (creators, admins) = ("room_creators", Value::from("admins"));
+        if removal.had(Right::Setting(creators, &admins)) {
+            self.record.settings.insert(creators.into(), admins);
+        }
+
         for name in CLOSED_BY_DEFAULT {
             let Some(value) = self.record.settings.get(name) else {
                 continue;
@@ -82,7 +88,7 @@ impl SavedDomain<'_> {
             let text = format!("the setting {assignment}");
 
             // These values permit no more than a default.
-            if value == "false" || value == "nobody" {
+            if value == "false" || value == "nobody" || name == creators && value == "admins" {
                 continue;
             }
             if removal.had(setting(&self.record, &self.fields, name)) {

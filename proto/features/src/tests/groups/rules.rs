@@ -1,6 +1,7 @@
 //! Delivery rules, mostly with the files of `docs/rules`. Ann and Amy are in research, Bob is in
 //! trading, and Cat is in neither.
 
+mod questions;
 mod text;
 
 use muster_proto::accounts::stored::ACCOUNTS;
@@ -837,9 +838,18 @@ fn an_account_sends_nothing_by_itself_to_a_forbidden_address() {
 fn a_rule_that_cannot_work_is_refused() {
     for (rule, key) in [
         (
-            "kinds = ['message', 'subscription'], action = 'ask', filter = 'f'",
+            "kinds = ['message', 'presence'], action = 'ask', filter = 'f'",
             "`ask`",
         ),
+        ("namespace = ['a'], action = 'pass'", "`pass`"),
+        ("namespace = ['a<b'], action = 'drop'", "namespace"),
+        (
+            "namespace = ['urn:muster:guest'], action = 'drop'",
+            "namespace",
+        ),
+        ("announce = true, action = 'drop'", "`announce`"),
+        ("to = ['app1_*'], action = 'drop'", "NAME*@DOMAIN"),
+        ("to = ['a*@*.lit'], action = 'drop'", "NAME*@DOMAIN"),
         (
             "kinds = ['request'], text = ['a'], action = 'drop'",
             "`text`",
