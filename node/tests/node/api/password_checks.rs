@@ -49,6 +49,13 @@ fn a_password_is_accepted_only_if_the_user_can_log_in() {
     assert_eq!(verdict(JULIET, ""), refused);
     assert_eq!(verdict("paris@capulet.lit", PASSWORD), refused);
 
+    // These are the keys of RFC 5802 §5.
+    let keys = "SCRAM-SHA-1$4096:QSXCR+Q6sek8bf92$6dlGYMOdZcOPutkcNY8U2g7vK9Y=:D+CSWLOshSulAsxiupA+qs2/fTE=";
+    let line = json!(format!("peter@capulet.lit {keys}"));
+    api.does("POST", "/accounts/import", "/accounts/import", line);
+    assert_eq!(verdict("peter@capulet.lit", "pencil")["accepted"], true);
+    assert_eq!(verdict("peter@capulet.lit", keys), refused);
+
     let change = json!({ "enabled": false, "reason": "Unpaid" });
     api.does(
         "PATCH",

@@ -35,8 +35,8 @@ fn one_account_accepts_its_password_and_a_token_for_ejabberd() {
     let server = start("scram = true\n");
     let token = undated("juliet");
 
-    let (mut app, _) = server.plain("juliet", &token, BIND, "bound");
     server.plain("juliet", PASSWORD, BIND, "bound");
+    let (mut app, _) = server.plain("juliet", &token, BIND, "bound");
     let (_, challenge) = server.authenticate("SCRAM-SHA-1", b"n,,n=juliet,r=r", "");
     assert!(challenge.contains("<challenge"), "{challenge}");
     assert!(server.accepts_password("juliet", PASSWORD));
