@@ -16,11 +16,10 @@ use muster_base::secrets::server_secret;
 use muster_cluster::ProcessLock;
 use muster_config::{Config, Kind, Service};
 use muster_files::FileDirectory;
-use muster_import::Source;
+use muster_import::settings;
 use muster_import_writer::mechanisms::{self, KeyCounts};
-use muster_import_writer::parts::{self, Chunk};
 use muster_import_writer::report::Report;
-use muster_import_writer::{Cancelled, FileWriter, ImportError, Installation, Settings};
+use muster_import_writer::{Cancelled, FileWriter, ImportError, Installation, Reader, Settings};
 use muster_proto::imported::Imported;
 use muster_proto::options::Options;
 use muster_proto::sasl::Hash;
@@ -28,7 +27,6 @@ use muster_proto::site::table::SITES;
 use muster_proto::site::{SiteId, SiteTable};
 use muster_proto::store::{CLUSTER, Select, Store};
 use muster_transfer::backup::files::FileStore;
-use tokio::sync::mpsc::{self, Receiver};
 
 use super::owner::drop_privileges;
 use super::progress::{self, Amount, Progress};
@@ -39,8 +37,6 @@ use super::{ConfigFile, EXIT_CONFIG, EXIT_UNAVAILABLE, Failure, block_on, output
 
 /// The source cannot be read (EX_DATAERR of sysexits.h).
 const EXIT_SOURCE: u8 = 65;
-/// The number of chunks that wait between the reading thread and the import.
-const CHUNKS_MAX: usize = 2;
 
 const EXIT_CODES: &str = "Exit codes: 0 if the import is complete, also if it left out some addresses or settings. 64 for an error in the \
 configuration, 65 if the source cannot be read, is damaged or has no account, 69 for an unavailable store or cluster and if another import is \
@@ -51,7 +47,8 @@ running or a quota is too small, and 1 if imported accounts or rooms have lost d
 // `start` would ignore an option before it, such as `--dry-run`.
 #[command(after_help = EXIT_CODES, args_conflicts_with_subcommands = true)]
 pub(super) struct Import {
-    /// The unpacked data: a directory, a file, or the URL of a database (postgres://…)
+    /// The unpacked data: a directory, a file, or the URL of a database (postgres://… or mysql://…).
+    /// With --dry-run also ejabberd.yml, whose equivalent settings are printed
     #[arg(value_name = "PATH", required_unless_present = "cancel")]
     source: Option<String>,
     /// Import only this domain, account or room. Can be repeated
@@ -74,6 +71,9 @@ pub(super) struct Import {
     /// lacks most accounts
     #[arg(long)]
     remove_missing: bool,
+    /// Read all messages of a database, and not only those since the last run
+    #[arg(long)]
+    read_all: bool,
     /// Import what can be read of a damaged source. Accounts can be incomplete then
     #[arg(long)]
     allow_damaged: bool,
@@ -190,6 +190,10 @@ impl Installation for ConfiguredServer<'_> {
 }
 
 pub(super) fn run(options: &Import) -> Result<(), Failure> {
+    let location = options.source.clone().unwrap_or_default();
+    if settings::is_configuration(&location) {
+        return print_settings(Path::new(&location), options.dry_run);
+    }
     let config = options.file.load()?;
     if let Some(domain) = &options.cancel {
         return cancel(&config, domain);
@@ -197,7 +201,19 @@ pub(super) fn run(options: &Import) -> Result<(), Failure> {
     let progress = Progress::start("reading");
     // The thread keeps the rights of root. The files of the old server often
     // belong to another user.
-    let (source, chunks) = start_reading(options)?;
+    let reading = muster_import::Options {
+        domain: options.domain.clone(),
+        uploads: options.uploads.clone(),
+        ..Default::default()
+    };
+    let reader = Reader::open(
+        location,
+        reading,
+        |muster_import::Progress { done, total }| {
+            progress::set("reading", Amount::Share { done, total });
+        },
+    )?;
+    let source = reader.description.clone();
     let chosen = options.report.as_deref().map(create_report).transpose()?;
     drop_privileges(&config)?;
     let config = super::settings::with_stored(&config);
@@ -218,13 +234,12 @@ pub(super) fn run(options: &Import) -> Result<(), Failure> {
             .and_then(|()| create_report(path))?,
         (None, None) => Box::new(BufWriter::new(AboveProgress)),
     });
-    let format = source.split(" at ").next().unwrap_or_default().to_owned();
     let settings = Settings {
         is_dry_run: options.dry_run,
         removes_missing: options.remove_missing,
         allows_damage: options.allow_damaged || options.remove_missing,
         only: options.only.iter().cloned().collect(),
-        format,
+        reads_all: options.read_all,
     };
     block_on(async {
         let storage = open(&config, options.dry_run).await?;
@@ -237,12 +252,26 @@ pub(super) fn run(options: &Import) -> Result<(), Failure> {
             ..ConfiguredServer::new(&config)
         };
         let outcome =
-            muster_import_writer::run(&server, settings, storage.clone(), chunks, &report).await;
+            muster_import_writer::run(&server, settings, storage.clone(), reader, &report).await;
         storage.close().await;
         outcome.map_err(Failure::from)
     })??;
     drop(progress);
     conclude(options, report, path.as_deref())
+}
+
+/// Prints the settings of Muster that are equivalent to ejabberd's configuration.
+fn print_settings(file: &Path, is_dry_run: bool) -> Result<(), Failure> {
+    if !is_dry_run {
+        let text = "an import changes no settings. Add --dry-run to print the settings that are equivalent to this file";
+        return Err(Failure::Exit(EXIT_CONFIG, text.into()));
+    }
+
+    // A request must not read a node's other files.
+    let may_include = super::import_request::run().is_none();
+    let equivalent = settings::convert(file, may_include).map_err(ImportError::from)?;
+    output::print(&equivalent, || say!("{equivalent}"));
+    Ok(())
 }
 
 fn cancel(config: &Config, domain: &BareJid) -> Result<(), Failure> {
@@ -261,43 +290,6 @@ fn cancel(config: &Config, domain: &BareJid) -> Result<(), Failure> {
         "The work on {domain} is cancelled. {erased} new addresses are erased, and {kept} others are in service again."
     );
     Ok(())
-}
-
-/// Opens the source on a new thread, which then reads it. Returns the description of the source.
-fn start_reading(
-    options: &Import,
-) -> Result<(String, Receiver<Result<Chunk, ImportError>>), Failure> {
-    let location = options.source.clone().unwrap_or_default();
-    let domain = options.domain.clone();
-    let uploads = options.uploads.clone();
-    let (sender, chunks) = mpsc::channel(CHUNKS_MAX);
-    let (opened, description) = std::sync::mpsc::channel();
-    let read = move || {
-        let source = match Source::open(
-            &location,
-            &muster_import::Options {
-                domain,
-                uploads,
-                ..Default::default()
-            },
-        ) {
-            Ok(source) => source,
-            Err(error) => return drop(opened.send(Err(ImportError::from(error)))),
-        };
-        drop(opened.send(Ok(source.to_string())));
-        let mut show = |muster_import::Progress { done, total }| {
-            progress::set("reading", Amount::Share { done, total });
-        };
-        match source.read(&mut show) {
-            Ok(records) => parts::send_all(records, &sender),
-            Err(error) => drop(sender.blocking_send(Err(error.into()))),
-        }
-    };
-    std::thread::Builder::new()
-        .name("import-read".into())
-        .spawn(read)
-        .map_err(to_failure)?;
-    Ok((description.recv().map_err(to_failure)??, chunks))
 }
 
 /// Opens the store. A dry run must not create its file.

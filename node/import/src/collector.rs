@@ -9,9 +9,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::account::Part;
 use crate::input::Parsed;
-use crate::model::{Address, Damage, Item, Record, Skipped, Subscriber};
+use crate::model::{Address, Damage, Item, Origin, Record, Skipped, Subscriber};
 use crate::sorter::{self, Sorter};
-use crate::{Error, Progress, Records};
+use crate::{Coverage, Error, Progress, Records};
 
 /// The number of unknown tables or stores that are reported by name.
 const UNKNOWN_NAMES_MAX: usize = 1000;
@@ -79,6 +79,12 @@ pub struct Collector<'a> {
     pub uploaders: HashMap<String, Option<Address>>,
     /// The amount that has been read.
     pub progress: Progress,
+    /// What the read has covered of the databases.
+    pub coverage: Coverage,
+    /// The row that a reader is reading. Its archived message gets this origin.
+    pub origin: Option<Origin>,
+    /// The number of reports about something that is left out.
+    pub skipped: u64,
     sorter: Sorter,
     facts: u64,
     /// The number of entries and their damage, by kind and place of data that no reader imports.
@@ -97,6 +103,9 @@ impl<'a> Collector<'a> {
             directory,
             uploaders,
             progress,
+            coverage: Coverage::default(),
+            origin: None,
+            skipped: 0,
             sorter,
             facts,
             unknown,
@@ -108,7 +117,12 @@ impl<'a> Collector<'a> {
 
     /// Adds a fact. `order` sorts the messages or items of one owner. With equal values, the
     /// first fact is first.
-    pub fn push(&mut self, fact: Fact, order: i64) {
+    pub fn push(&mut self, mut fact: Fact, order: i64) {
+        match &mut fact {
+            Fact::Record(Record::Archived(message)) => message.origin = self.origin,
+            Fact::Record(Record::Skipped(_)) => self.skipped += 1,
+            _ => {}
+        }
         if self.failure.is_none() {
             self.facts += 1;
             self.failure = self.sorter.push(&fact.key(order), &fact).err();
@@ -210,6 +224,7 @@ impl<'a> Collector<'a> {
             self.facts,
             self.uploaders,
             self.directory,
+            self.coverage,
         ))
     }
 }

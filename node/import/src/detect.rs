@@ -135,6 +135,9 @@ impl Findings {
         } else if is_sqlite || sql::is_dump(head) || path.extension().is_some_and(|it| it == "sql")
         {
             self.databases.push((path, is_sqlite));
+        } else if crate::settings::is_configuration(&path.to_string_lossy()) {
+            let advice = "It has no data. `muster import FILE --dry-run` prints the settings that are equivalent to ejabberd's.";
+            self.others.push((path, Unread::Other(advice)));
         } else {
             self.others.push((path, Unread::UnknownFormat));
         }

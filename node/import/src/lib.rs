@@ -7,7 +7,7 @@
 //! Begin with [`Source::open`], which recognises the format. [`Source::read`] reads the whole
 //! source once and sorts it in compressed temporary files. [`Records`] then yields the
 //! [`Record`]s in a fixed order, in bounded memory. All calls block, so asynchronous code needs
-//! a thread for them.
+//! a thread for them. [`Source::read_scope`] leaves out the messages that an earlier run has read.
 
 mod account;
 mod collector;
@@ -18,6 +18,7 @@ mod input;
 pub mod model;
 mod prosody;
 mod records;
+pub mod settings;
 mod sorter;
 mod source;
 mod sql;
@@ -34,6 +35,7 @@ use std::path::{Path, PathBuf};
 pub use model::*;
 pub use records::Records;
 pub use source::Source;
+pub use sql::{Checkpoint, Checkpoints, Coverage, Scope};
 
 /// The operator's options for a source.
 #[derive(Clone, Debug, Default)]

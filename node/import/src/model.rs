@@ -437,6 +437,18 @@ pub struct Archived {
     /// The `<message/>`. In a room it is from `room@service/nickname`, without `to`
     /// and the real address.
     pub xml: String,
+    /// Its row, if it comes from a database that a later run can read in part.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub origin: Option<Origin>,
+}
+
+/// The row of an archived message in a database.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Origin {
+    /// The id of the row.
+    pub id: i64,
+    /// The read has left out the messages that an earlier run has read.
+    pub is_excerpt: bool,
 }
 
 /// An offline message (XEP-0160).

@@ -6,9 +6,9 @@ use std::{fmt, io};
 
 use crate::account::Builder;
 use crate::collector::{Fact, skipped};
-use crate::model::{Address, Damage, Group, Node, Record, Room, Subscriber};
+use crate::model::{Address, Archived, Damage, Group, Node, Record, Room, Subscriber};
 use crate::sorter::{self, Sorted};
-use crate::{Error, Progress};
+use crate::{Coverage, Error, Progress};
 
 /// The size of all parts of one account, group, room or node, in bytes. Messages and
 /// items do not count.
@@ -20,14 +20,15 @@ pub struct Records {
     ready: VecDeque<Record>,
     progress: Progress,
     has_failed: bool,
-    /// The last fact, as JSON.
-    previous: Vec<u8>,
+    /// The last archived message, without its origin.
+    previous: Option<Archived>,
     /// The owner and the name of the last node.
     node: Option<(Address, String)>,
     /// A room service, and the nicknames that users have reserved in all its rooms.
     nicknames: (String, HashMap<String, String>),
     uploaders: HashMap<String, Option<Address>>,
     directory: PathBuf,
+    coverage: Coverage,
 }
 
 impl Records {
@@ -36,6 +37,7 @@ impl Records {
         total: u64,
         uploaders: HashMap<String, Option<Address>>,
         directory: PathBuf,
+        coverage: Coverage,
     ) -> Self {
         let (ready, has_failed, previous, node, nicknames) = Default::default();
         let progress = Progress { done: 0, total };
@@ -49,7 +51,13 @@ impl Records {
             nicknames,
             uploaders,
             directory,
+            coverage,
         }
+    }
+
+    /// What the read has covered of the databases of the source.
+    pub fn coverage(&self) -> &Coverage {
+        &self.coverage
     }
 
     /// How far the iteration has come. The unit is close to one record, and the total is exact.
@@ -146,10 +154,18 @@ impl Records {
                 self.ready.push_back(Record::Upload(upload));
             }
             // ejabberd's `export2sql` repeats the archive of each room for each domain.
-            Fact::Record(Record::Archived(_)) if value == self.previous => {}
+            Fact::Record(Record::Archived(message)) => {
+                let content = Some(Archived {
+                    origin: None,
+                    ..message.clone()
+                });
+                if content != self.previous {
+                    self.previous = content;
+                    self.ready.push_back(Record::Archived(message));
+                }
+            }
             Fact::Record(record) => self.ready.push_back(record),
         }
-        self.previous = value;
         Ok(true)
     }
 

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use crate::collector::Collector;
 use crate::detect::{Findings, Unread};
-use crate::sql::{self, Database, Schema};
+use crate::sql::{self, Checkpoints, Database, Schema, Scope};
 use crate::{Damage, Error, Options, Progress, Records, ejabberd, prosody, uploads, xep0227};
 
 const FORMATS: &str = "Muster reads Prosody's data directory, ejabberd's text dump of Mnesia, XEP-0227, \
@@ -30,7 +30,7 @@ pub struct Source {
 }
 
 impl Source {
-    /// Recognises a directory, a file, or a URL that begins with `postgres://`.
+    /// Recognises a directory, a file, or the URL of a database.
     ///
     /// # Errors
     /// The location cannot be opened, has no known format, or has the data of several servers.
@@ -85,6 +85,35 @@ impl Source {
     /// The source or a temporary file fails as a whole. A bad record becomes a
     /// [`crate::Skipped`] instead.
     pub fn read(self, progress: &mut dyn FnMut(Progress)) -> Result<Records, Error> {
+        self.read_scope(&Scope::Since(Checkpoints::new()), progress)
+    }
+
+    /// The name of the format, and then the names of the formats that have the same data.
+    pub fn formats(&self) -> Vec<String> {
+        let storage = self.databases.first().map_or("files", |it| it.0.storage);
+        let server = match self.format {
+            Format::Prosody => "Prosody",
+            Format::EjabberdSql => "ejabberd",
+            Format::Mnesia => return vec!["ejabberd's Mnesia dump".into()],
+            Format::Export => return vec!["an XEP-0227 export".into()],
+        };
+        let has_equals = sql::SERVER_STORAGES.contains(&storage);
+        let equals = sql::SERVER_STORAGES.into_iter();
+        let equals = equals.filter(|other| has_equals && *other != storage);
+        let name = |storage| format!("{server}'s {storage}");
+        [storage].into_iter().chain(equals).map(name).collect()
+    }
+
+    /// As [`Self::read`], for a part of the source.
+    ///
+    /// # Errors
+    /// As for [`Self::read`].
+    pub fn read_scope(
+        self,
+        scope: &Scope,
+        progress: &mut dyn FnMut(Progress),
+    ) -> Result<Records, Error> {
+        let has_only_archives = matches!(scope, Scope::Archives { .. });
         let Self {
             format,
             location,
@@ -116,10 +145,22 @@ impl Source {
                 let mut stores = prosody::sql::Stores::default();
                 for (database, _) in databases {
                     let mut reader = prosody::sql::Reader::new(&directory, &mut stores, &roots);
-                    database.read(&prosody::sql::TABLES, "", &mut out, &mut |row, out| {
-                        reader.row(row, out)
-                    })?;
+                    database.read(
+                        &prosody::sql::TABLES,
+                        "",
+                        scope,
+                        &mut out,
+                        &mut |row, out| reader.row(row, out),
+                    )?;
                     reader.finish(&mut out).map_err(temporary)?;
+                }
+                if has_only_archives {
+                    return out.finish();
+                }
+                for unread in out.coverage.excerpts.values().flatten() {
+                    if let (Some(host), Some(store)) = (unread.get("host"), unread.get("store")) {
+                        stores.add(host, store);
+                    }
                 }
                 prosody::files::read(&findings.hosts, &stores, &roots, &mut out)?;
                 // Only `mod_http_upload` has files that no store lists.
@@ -138,6 +179,7 @@ impl Source {
                     database.read(
                         &ejabberd::sql::TABLES,
                         &domain,
+                        scope,
                         &mut out,
                         &mut |row, out| {
                             reader.row(row, out);
@@ -173,6 +215,10 @@ impl Source {
                 );
             }
         }
+        if has_only_archives {
+            return out.finish();
+        }
+
         for (path, reason) in &unread {
             out.skip(reason.damage(), "file", path.display(), reason);
         }
@@ -185,15 +231,8 @@ impl Source {
             );
         }
         for directory in uploads {
-            uploads::read(
-                &directory,
-                if directory.ends_with("http_upload") {
-                    2
-                } else {
-                    3
-                },
-                &mut out,
-            )?;
+            let is_flat = directory.ends_with("http_upload");
+            uploads::read(&directory, if is_flat { 2 } else { 3 }, &mut out)?;
         }
         out.finish()
     }
@@ -312,17 +351,7 @@ fn with_domains(
 
 impl fmt::Display for Source {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let storage = self
-            .databases
-            .first()
-            .map_or("files", |(database, _)| database.storage);
-        match self.format {
-            Format::Prosody => write!(f, "Prosody's {storage}"),
-            Format::EjabberdSql => write!(f, "ejabberd's {storage}"),
-            Format::Mnesia => f.write_str("ejabberd's Mnesia dump"),
-            Format::Export => f.write_str("an XEP-0227 export"),
-        }?;
-        write!(f, " at {}", self.location)
+        write!(f, "{} at {}", self.formats()[0], self.location)
     }
 }
 

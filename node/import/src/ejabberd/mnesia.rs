@@ -269,6 +269,7 @@ fn of_user(table: &str, fields: &Fields<'_>, out: &mut Collector<'_>) -> Parsed<
                 time,
                 peer,
                 xml,
+                origin: None,
             };
             let is_room = fields.get("type").is("groupchat");
             let nick = fields.get("nick").text().unwrap_or_default();

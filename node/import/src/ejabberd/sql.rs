@@ -338,6 +338,7 @@ fn archived(row: &Row<'_>, owner: Address, out: &mut Collector<'_>) -> Parsed<()
         time,
         peer,
         xml,
+        origin: None,
     };
 
     let record = if is_room {

@@ -155,6 +155,7 @@ impl<'a> List<'a> {
                     time: required_time?,
                     peer: with,
                     xml,
+                    origin: None,
                 };
                 Fact::Record(match self {
                     Self::Archive => Record::Archived(message),

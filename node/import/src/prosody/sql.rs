@@ -36,6 +36,12 @@ impl Stores {
         (host.to_owned(), store.to_owned())
     }
 
+    /// Notes a store that has rows in the database.
+    pub fn add(&mut self, host: &str, store: &str) {
+        self.has_accounts |= store == "accounts";
+        self.known.insert(Self::key(host, store));
+    }
+
     /// Whether files of this store remain from before a migration to SQL.
     pub fn replaces(&self, host: &str, store: &str) -> bool {
         self.has_accounts || !self.known.is_empty() && self.known.contains(&Self::key(host, store))
@@ -103,8 +109,7 @@ impl<'a> Reader<'a> {
                 return Ok(());
             }
         };
-        self.stores.has_accounts |= store == "accounts";
-        self.stores.known.insert(Stores::key(&host, &store));
+        self.stores.add(&host, &store);
         if let Some((damage, what, reason)) = failure {
             out.skip(damage, what, row, reason);
         }
@@ -159,6 +164,14 @@ impl<'a> Reader<'a> {
         }
         Ok(())
     }
+}
+
+/// Whether a row of `prosodyarchive` is an archived message.
+pub fn is_message(row: &Row<'_>) -> bool {
+    matches!(
+        List::of(&row.lossy("store")),
+        Some(List::Archive | List::RoomArchive)
+    )
 }
 
 fn entry(row: &Row<'_>) -> Parsed<Entry> {

@@ -1,7 +1,9 @@
-//! Tables of Prosody and ejabberd, from a dump, an SQLite file or a PostgreSQL server.
+//! Tables of Prosody and ejabberd, from a dump, an SQLite file or a database server.
 
+mod checkpoint;
 mod dump;
 mod lexer;
+mod mysql;
 mod postgres;
 mod server;
 mod sqlite;
@@ -11,15 +13,23 @@ use std::fmt;
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 
+pub use checkpoint::{Checkpoint, Checkpoints, Coverage, Scope};
 pub use dump::is_dump;
 pub use server::is_url;
 
+use self::checkpoint::{Layout, MessageTable};
 use crate::collector::Collector;
 use crate::input::{self, Parsed, RECORD_BYTES_MAX, TOO_LARGE, utf8};
 use crate::{Damage, Error, ejabberd, prosody};
 
 /// The number of rows of each table in which [`Database::survey`] looks for the domain.
 const SURVEY_ROWS: u32 = 1000;
+
+const DUMP: &str = "SQL dump";
+const POSTGRES: &str = "PostgreSQL database";
+const MYSQL: &str = "MySQL database";
+/// The kinds of storage that have the same data: the database servers and their dumps.
+pub const SERVER_STORAGES: [&str; 3] = [DUMP, POSTGRES, MYSQL];
 
 /// The bytes of a value, or `None` for NULL.
 type Cell<'a> = Option<Cow<'a, [u8]>>;
@@ -37,6 +47,8 @@ pub struct Row<'a> {
 enum Position<'a> {
     Line(&'a Path, u64),
     Number(u64),
+    /// The column with the id of the row, and its value.
+    Id(&'static str, i64),
 }
 
 impl<'a> Row<'a> {
@@ -81,6 +93,7 @@ impl fmt::Display for Row<'_> {
         match self.position {
             Position::Line(path, line) => write!(f, "{}:{line}", path.display()),
             Position::Number(number) => write!(f, "table {}, row {number}", self.table),
+            Position::Id(column, id) => write!(f, "table {}, {column} {id}", self.table),
         }
     }
 }
@@ -108,15 +121,22 @@ trait Connection: Send {
     /// Streams the result of a query. Returns the reason if a damaged page has ended it early.
     fn query(&mut self, query: &str, visit: RowVisitor<'_>) -> Result<Option<String>, Error>;
 
-    /// Reads up to `limit` rows of a table.
-    fn scan(&mut self, name: &str, limit: Option<u32>, visit: Visitor<'_>) -> Result<(), Error> {
-        let limit = limit
-            .map(|rows| format!(" LIMIT {rows}"))
-            .unwrap_or_default();
+    /// Whether an index of the table begins with this column of ascending ids.
+    fn has_index(&mut self, _table: &str, _column: &str) -> Result<bool, Error> {
+        Ok(true)
+    }
+
+    /// The tables that can change during the transaction.
+    fn tables_outside_snapshot(&mut self) -> Result<Vec<String>, Error> {
+        Ok(Vec::new())
+    }
+
+    /// Reads the rows of a table. `clause` is empty, or limits them with `WHERE` or `LIMIT`.
+    fn scan(&mut self, name: &str, clause: &str, visit: Visitor<'_>) -> Result<(), Error> {
         let table = name.to_lowercase();
         let mut number = 0;
         let damage = self.query(
-            &format!("SELECT * FROM {}{limit}", quoted(name)),
+            &format!("SELECT * FROM {} {clause}", quoted(name)),
             &mut |columns, cells| {
                 number += 1;
                 let _ = visit(Event::Row(&Row {
@@ -151,6 +171,11 @@ trait Connection: Send {
 /// A name for a query.
 fn quoted(name: &str) -> String {
     format!("\"{}\"", name.replace('"', "\"\""))
+}
+
+/// A text for a query.
+fn literal(text: &str) -> String {
+    format!("'{}'", text.replace('\'', "''"))
 }
 
 /// The first value of each row of a small result.
@@ -210,7 +235,7 @@ impl Database {
                 Tables::Connected(Box::new(sqlite::open(path)?)),
             )
         } else {
-            ("SQL dump", Tables::Dump(path.to_owned()))
+            (DUMP, Tables::Dump(path.to_owned()))
         };
         let name = path
             .file_stem()
@@ -225,19 +250,34 @@ impl Database {
         })
     }
 
-    /// Connects to a PostgreSQL server.
+    /// Connects to a server of PostgreSQL, MySQL or MariaDB.
     ///
     /// # Errors
     /// The URL is invalid, or the server cannot be reached or refuses the login.
     pub fn connect(url: &str) -> Result<Self, Error> {
-        let server = server::Server::parse(url)?;
-        let connection = Box::new(postgres::connect(&server)?);
-        Ok(Self {
-            location: server.to_string(),
-            name: server.database,
-            storage: "PostgreSQL database",
-            tables: Tables::Connected(connection),
-        })
+        match url.split_once("://") {
+            Some(("postgres" | "postgresql", _)) => {
+                let server = server::Server::parse(url)?;
+                Ok(Self {
+                    tables: Tables::Connected(Box::new(postgres::connect(&server)?)),
+                    location: server.to_string(),
+                    name: server.database,
+                    storage: POSTGRES,
+                })
+            }
+            Some(("mysql" | "mariadb", rest)) => {
+                let server = mysql::Server::parse(rest)?;
+                Ok(Self {
+                    tables: Tables::Connected(Box::new(mysql::connect(&server)?)),
+                    location: server.to_string(),
+                    name: server.database,
+                    storage: MYSQL,
+                })
+            }
+            _ => Err(Error(
+                "The URL of a database must begin with postgres://, mysql:// or mariadb://.".into(),
+            )),
+        }
     }
 
     /// Reads until the schema and the domain are known. Returns `None` if neither
@@ -280,7 +320,7 @@ impl Database {
                     .iter()
                     .filter(|table| is_read(&table.to_lowercase()))
                 {
-                    connection.scan(table, Some(SURVEY_ROWS), &mut visit)?;
+                    connection.scan(table, &format!("LIMIT {SURVEY_ROWS}"), &mut visit)?;
                 }
             }
         }
@@ -310,6 +350,7 @@ impl Database {
         self,
         wanted: &[&str],
         domain: &str,
+        scope: &Scope,
         out: &mut Collector<'_>,
         read: &mut dyn FnMut(&Row<'_>, &mut Collector<'_>) -> std::io::Result<()>,
     ) -> Result<(), Error> {
@@ -333,10 +374,40 @@ impl Database {
             Ok(ControlFlow::Continue(()))
         };
         let mut connection = match self.tables {
+            Tables::Dump(_) if matches!(scope, Scope::Archives { .. }) => return Ok(()),
             Tables::Dump(path) => return dump::scan(&path, &mut |event| visit(event, out)),
             Tables::Connected(connection) => connection,
         };
         let mut tables = connection.tables()?;
+        let is_wanted = |table: &String| wanted.contains(&table.to_lowercase().as_str());
+        let mut messages = tables.iter().filter(|it| is_wanted(it));
+        let messages = messages.find_map(|it| Some((it.clone(), Layout::of(it)?)));
+        tables.retain(|table| messages.as_ref().is_none_or(|(name, _)| name != table));
+
+        let checkpoints = match scope {
+            Scope::Since(checkpoints) => checkpoints,
+            Scope::Archives { excerpts, owners } => {
+                let (Some((name, layout)), Some(partitions)) =
+                    (&messages, excerpts.get(&self.location))
+                else {
+                    return Ok(());
+                };
+                let mut table = MessageTable::new(&mut *connection, &self.location, name, layout);
+                return table.read_archives(partitions, owners, out, &mut visit);
+            }
+        };
+        if let Some(table) = connection
+            .tables_outside_snapshot()?
+            .into_iter()
+            .find(is_wanted)
+        {
+            out.coverage.warnings.push(format!(
+                "The engine of the table {table} in {} has no transactions. So only a run after the stop \
+                 of the old server reads consistent data.",
+                self.location
+            ));
+        }
+
         for table in std::mem::take(&mut tables) {
             let name = table.to_lowercase();
             match connection.count(&table) {
@@ -353,9 +424,13 @@ impl Database {
                 rows => unknown(&name, "", rows.unwrap_or(1), out),
             }
         }
+        if let Some((name, layout)) = &messages {
+            let mut table = MessageTable::new(&mut *connection, &self.location, name, layout);
+            table.read_since(checkpoints.get(&self.location), out, &mut visit)?;
+        }
         tables
             .iter()
-            .try_for_each(|table| connection.scan(table, None, &mut |event| visit(event, out)))
+            .try_for_each(|table| connection.scan(table, "", &mut |event| visit(event, out)))
     }
 }
 

@@ -4,38 +4,31 @@ use std::pin::pin;
 
 use futures_util::StreamExt;
 use muster_libpq::Session;
-use tokio::runtime::Runtime;
 use tokio::time::timeout;
 
-use super::server::{CONNECT_TIMEOUT, READ_TIMEOUT, Server, failed};
+use super::server::{CONNECT_TIMEOUT, READ_TIMEOUT, Runtime, Server, failed};
 use super::{Connection, RowVisitor, lexer};
 use crate::Error;
 
 pub(super) struct Postgres {
     client: tokio_postgres::Client,
-    /// It is `None` only during the drop.
-    runtime: Option<Runtime>,
+    runtime: Runtime,
 }
 
 pub(super) fn connect(server: &Server) -> Result<Postgres, Error> {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build();
-    let runtime = runtime.map_err(|error| server.refused(&error))?;
+    let runtime = Runtime::new().map_err(|error| server.refused(&error))?;
     let client = runtime.block_on(async {
         let Session { client, connection, .. } = open(server).await?;
         tokio::spawn(connection);
         let settings = "SET statement_timeout = 0; SET idle_in_transaction_session_timeout = 0; SET DateStyle = ISO; \
-                     SET lock_timeout = 0; SELECT set_config(name, '0', false) FROM pg_settings WHERE name = 'transaction_timeout'";
+                     SET lock_timeout = 0; SET standard_conforming_strings = on; \
+                     SELECT set_config(name, '0', false) FROM pg_settings WHERE name = 'transaction_timeout'";
         client.batch_execute(settings).await.map_err(|error| failed(&error))?;
         let begin = "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; SAVEPOINT start";
         client.batch_execute(begin).await.map_err(|error| failed(&error))?;
         Ok::<_, Error>(client)
     })?;
-    Ok(Postgres {
-        client,
-        runtime: Some(runtime),
-    })
+    Ok(Postgres { client, runtime })
 }
 
 /// Connects to the first host that accepts the login. The error is that of the last host.
@@ -97,10 +90,7 @@ impl Connection for Postgres {
     }
 
     fn query(&mut self, query: &str, visit: RowVisitor<'_>) -> Result<Option<String>, Error> {
-        let Some(runtime) = &self.runtime else {
-            return Ok(None);
-        };
-        runtime.block_on(async {
+        self.runtime.block_on(async {
             let result = self.copy(query, visit).await;
             if result.is_err() {
                 // A refused query must not end the snapshot. If this fails too, the
@@ -114,14 +104,16 @@ impl Connection for Postgres {
             result.map(|()| None)
         })
     }
-}
 
-impl Drop for Postgres {
-    /// An ordinary drop of the runtime panics in asynchronous code.
-    fn drop(&mut self) {
-        self.runtime
-            .take()
-            .into_iter()
-            .for_each(Runtime::shutdown_background);
+    /// ejabberd's schema has no index of the ids in `archive`.
+    fn has_index(&mut self, table: &str, column: &str) -> Result<bool, Error> {
+        let query = format!(
+            "SELECT attname FROM pg_index JOIN pg_attribute ON attrelid = indrelid AND attnum = indkey[0] \
+             WHERE indrelid = {}::regclass AND indisvalid AND indpred IS NULL",
+            super::literal(&super::quoted(table))
+        );
+        Ok(super::first_column(self, &query)?
+            .iter()
+            .any(|it| it == column))
     }
 }

@@ -1,4 +1,5 @@
-//! The URL of a PostgreSQL server. No error and no display contains its password.
+//! The URL of a PostgreSQL server, and what all database servers share. No error and no display
+//! contains a password.
 
 use std::fmt;
 use std::time::Duration;
@@ -11,9 +12,42 @@ use crate::Error;
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 /// The time for which a server may send nothing. Counting a large table takes minutes.
 pub(super) const READ_TIMEOUT: Duration = Duration::from_secs(1800);
-/// The error for the URL of a MariaDB or MySQL server.
-const NEEDS_DUMP: &str = "The import reads MariaDB and MySQL only from a dump. \
-    Run `mysqldump --single-transaction DATABASE > old.sql`, and import that file.";
+pub(super) const TLS_ADVICE: &str = "If the server has a private certificate authority, add ?sslrootcert=FILE. \
+    If its certificate does not name the host, also add sslmode=verify-ca. If it has no TLS, add ?sslmode=disable.";
+pub(super) const LOGIN_ADVICE: &str = "Check the address, the database, the user and the password.";
+
+/// Runs the requests of one connection on the calling thread. It is `None` only during the drop.
+pub(super) struct Runtime(Option<tokio::runtime::Runtime>);
+
+impl Runtime {
+    pub fn new() -> std::io::Result<Self> {
+        let mut builder = tokio::runtime::Builder::new_current_thread();
+        Ok(Self(Some(builder.enable_all().build()?)))
+    }
+
+    pub fn block_on<T>(&self, work: impl Future<Output = T>) -> T {
+        self.0.as_ref().expect("no drop has begun").block_on(work)
+    }
+}
+
+impl Drop for Runtime {
+    /// An ordinary drop of the runtime panics in asynchronous code.
+    fn drop(&mut self) {
+        if let Some(runtime) = self.0.take() {
+            runtime.shutdown_background();
+        }
+    }
+}
+
+/// The password from the file that a URL names, from the URL itself, or else from a variable.
+pub(super) fn password(url: &Url, variable: &str) -> Result<Option<String>, Error> {
+    let Some(path) = url.get("password_file") else {
+        let given = url.get("password").map(str::to_owned);
+        return Ok(given.or_else(|| std::env::var(variable).ok()));
+    };
+    let text = muster_text::read(path).map_err(|it| Error::unreadable(path.as_ref(), &it))?;
+    Ok(Some(text.trim_end_matches(['\r', '\n']).to_owned()))
+}
 
 /// Whether a location is a URL instead of a path.
 pub fn is_url(location: &str) -> bool {
@@ -33,25 +67,18 @@ impl Server {
     /// Parses a URL of libpq, which may also have the parameters `password_file` and `socket`.
     ///
     /// # Errors
-    /// The URL is invalid, or names another kind of database or an unusable file.
+    /// The URL is invalid, or names an unusable file.
     pub fn parse(url: &str) -> Result<Self, Error> {
-        if let Some(("mysql" | "mariadb", _)) = url.split_once("://") {
-            return Err(Error(NEEDS_DUMP.into()));
-        }
         let invalid = |error| Error(format!("The URL of the database is invalid: {error}."));
         let mut url = Url::parse(url, &["password_file", "socket"]).map_err(invalid)?;
 
         if let Some(socket) = url.get("socket").map(str::to_owned) {
             url.set("host", socket);
         }
-        if let Some(path) = url.get("password_file") {
-            let text =
-                muster_text::read(path).map_err(|it| Error::unreadable(path.as_ref(), &it))?;
-            url.set("password", text.trim_end_matches(['\r', '\n']));
-        }
+        let password = password(&url, "PGPASSWORD")?;
+        url.set("password", password.unwrap_or_default());
         for (name, default) in [
             ("user", std::env::var("USER").unwrap_or_default()),
-            ("password", std::env::var("PGPASSWORD").unwrap_or_default()),
             ("application_name", "muster import".to_owned()),
         ] {
             if url.get(name).is_none() {
@@ -70,20 +97,26 @@ impl Server {
     /// The error for a connection that has failed.
     pub fn refused(&self, error: &(dyn std::error::Error + 'static)) -> Error {
         let advice = match error.downcast_ref() {
-            Some(error) if muster_libpq::is_insecure(error) => {
-                "If the server has a private certificate authority, add ?sslrootcert=FILE. \
-                 If its certificate does not name the host, also add sslmode=verify-ca. If it has no TLS, add ?sslmode=disable."
-            }
+            Some(error) if muster_libpq::is_insecure(error) => TLS_ADVICE,
             Some(error) if muster_libpq::is_client_certificate_refused(error) => {
                 "Name a client certificate that the server trusts with ?sslcert=FILE&sslkey=FILE."
             }
-            _ => "Check the address, the database, the user and the password.",
+            _ => LOGIN_ADVICE,
         };
-        Error(format!(
-            "Cannot connect to {self}: {}. {advice}",
-            reason(error)
-        ))
+        refused(self, error, advice)
     }
+}
+
+/// The error for a connection that has failed.
+pub(super) fn refused(
+    server: &dyn fmt::Display,
+    error: &dyn std::error::Error,
+    advice: &str,
+) -> Error {
+    Error(format!(
+        "Cannot connect to {server}: {}. {advice}",
+        reason(error)
+    ))
 }
 
 /// The error for a query that has failed.
@@ -170,12 +203,5 @@ mod tests {
         let text = server.refused(&error).to_string();
 
         assert!(text.contains("Check the address, the database"), "{text}");
-    }
-
-    #[test]
-    fn the_url_of_mariadb_gets_the_advice_to_make_a_dump() {
-        for url in ["mysql://ada:s3cret@db/old", "mariadb://db/old"] {
-            assert_eq!(Server::parse(url).err().unwrap().to_string(), NEEDS_DUMP);
-        }
     }
 }

@@ -5,6 +5,7 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use muster_dev::postgres::Postgres;
 
 use super::*;
+use crate::{Checkpoints, Coverage, Scope};
 
 /// The server that wrote a dump, and the archive that it had the data from.
 const CASES: [(&str, &str); 2] = [
@@ -182,4 +183,33 @@ fn postgres_by_url() {
         client("pg_dump", &format!("{option} -f HERE/inserts {name}"));
         check(&server.expand("HERE/inserts"), case);
     }
+
+    // The rows in the gaps are committed late. ejabberd's schema has no index of their ids.
+    let sql = |statements: &str| {
+        fs::write(server.directory.path().join("statements"), statements).unwrap();
+        client("psql", "-v ON_ERROR_STOP=1 -f HERE/statements ejabberd");
+    };
+    let url = server.expand("postgres://reader:s3cret@127.0.0.1:PORT/ejabberd");
+    for (index, warnings) in [("", 1), ("CREATE INDEX ON archive (id);", 0)] {
+        sql(&format!(
+            "{index} CREATE TABLE late AS SELECT * FROM archive WHERE kind = 'chat' AND id % 3 = 0 ORDER BY id LIMIT 20;
+             DELETE FROM archive WHERE id IN (SELECT id FROM late)"
+        ));
+        let (_, first) = read_since(&url, Checkpoints::new());
+        sql("INSERT INTO archive SELECT * FROM late; DROP TABLE late");
+        let (messages, second) = read_since(&url, first.checkpoints);
+        assert_eq!((messages, second.warnings.len()), (20, warnings));
+        assert_eq!(read_since(&url, second.checkpoints).0, 0);
+    }
+}
+
+/// The number of archived messages that these checkpoints do not cover, and the coverage of that read.
+fn read_since(url: &str, checkpoints: Checkpoints) -> (usize, Coverage) {
+    let source = Source::open(url, &Options::default()).unwrap();
+    let records = source
+        .read_scope(&Scope::Since(checkpoints), &mut |_| {})
+        .unwrap();
+    let coverage = records.coverage().clone();
+    let messages = records.filter(|it| matches!(it, Ok(Record::Archived(_))));
+    (messages.count(), coverage)
 }

@@ -234,6 +234,7 @@ fn archived(owner: &Address, mut result: Element) -> Parsed<Record> {
         time,
         peer: None,
         xml: message.to_xml(),
+        origin: None,
     }))
 }
 

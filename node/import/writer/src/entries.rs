@@ -193,7 +193,7 @@ impl Import<'_> {
 
         // Removals come first, because they make room. An entry goes before those that it needs.
         let gone = earlier.entries.iter();
-        let gone = gone.filter(|(id, old)| old.0 == format && !source.contains_key(id));
+        let gone = gone.filter(|(id, old)| self.has_format(old.0) && !source.contains_key(id));
         let mut gone = Vec::from_iter(gone.map(|(id, old)| (stored.get(id), *id, old.1)));
         gone.sort();
         for (here, id, old) in gone.into_iter().rev() {

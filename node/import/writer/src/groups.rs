@@ -111,7 +111,7 @@ impl Import<'_> {
         }
         let old = old.unwrap_or_default();
         let mut new = Imported {
-            format: self.settings.format.clone(),
+            format: self.formats[0].clone(),
             settings: Some(settings),
             ..Imported::default()
         };
@@ -275,7 +275,7 @@ impl Import<'_> {
             };
             let id = GroupId::new(domain, id);
             if self.groups.borrow().contains(&id)
-                || old.format != self.settings.format
+                || !self.formats.contains(&old.format)
                 || !self.is_complete(domain)
                 || !self.is_complete(&Address::new(&id.id, domain).to_string())
             {

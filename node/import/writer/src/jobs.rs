@@ -1,9 +1,12 @@
 //! The record of an import or a restore in one domain. It exists while addresses of that domain
-//! are in maintenance.
+//! are in maintenance. The checkpoints of a complete import outlast it.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use jid::BareJid;
+use muster_cluster::hash64;
+use muster_import::Checkpoints;
 use muster_proto::machine::Timestamp;
 use muster_proto::store::table;
 use serde::{Deserialize, Serialize};
@@ -16,6 +19,34 @@ table! {
     /// precedes the mark, and outlasts it.
     pub MAINTAINED: Map<BareJid, ()> = "maintained", Codec::EMPTY,
     owner: Domain, removal: Keep, moved: No, readers: None, damaged: Skip, flags: [Paged];
+    /// The rows of databases that imports have read, by a digest of the source and of `--only`.
+    /// A backup lacks them, because its messages can be older than its other tables.
+    pub(crate) CHECKPOINTS: Map<str, StoredCheckpoints> = "import-checkpoints", Codec::JSON,
+    owner: Cluster, removal: Keep, moved: No, readers: None, damaged: Skip, backup: false, flags: [WithArchives];
+}
+
+/// The checkpoints of the last complete run of one command.
+#[derive(PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct StoredCheckpoints {
+    /// A random number. It stays the same while each run continues the previous one.
+    pub series: u64,
+    /// The digests of the hosts whose listings that run has marked.
+    hosts: BTreeSet<u64>,
+    pub databases: Checkpoints,
+}
+
+impl StoredCheckpoints {
+    pub fn new(series: u64, hosts: &BTreeSet<String>, databases: Checkpoints) -> Self {
+        Self {
+            series,
+            hosts: hosts.iter().map(|it| hash64(it.as_bytes())).collect(),
+            databases,
+        }
+    }
+
+    pub fn has_host(&self, host: &str) -> bool {
+        self.hosts.contains(&hash64(host.as_bytes()))
+    }
 }
 
 /// A job whose command has not reported for this time is shown as interrupted.

@@ -79,6 +79,9 @@ pub struct Listing {
     pub format: String,
     /// The time of the first import, in milliseconds since 1970.
     pub at: u64,
+    /// The series of checkpoints whose messages the address has: see `resumption`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub series: Option<u64>,
 }
 
 /// The stored sections of one owner.
@@ -246,7 +249,13 @@ impl Import<'_> {
 
     /// The digest of the format of the source.
     pub(super) fn format(&self) -> u16 {
-        hash64(self.settings.format.as_bytes()) as u16
+        hash64(self.formats[0].as_bytes()) as u16
+    }
+
+    /// Whether a format with this digest has the same data as that of the source.
+    pub(super) fn has_format(&self, digest: u16) -> bool {
+        let mut formats = self.formats.iter();
+        formats.any(|it| hash64(it.as_bytes()) as u16 == digest)
     }
 
     /// The entry of an address that an import has brought.
@@ -259,8 +268,9 @@ impl Import<'_> {
     /// The write that lists an address as imported.
     pub(super) fn listing_write(&self, address: &BareJid) -> Write {
         let listing = Listing {
-            format: self.settings.format.clone(),
+            format: self.formats[0].clone(),
             at: muster_actors::now().0,
+            series: None,
         };
         IMPORTS.set(address.domain().as_str(), address, &listing)
     }
@@ -328,7 +338,9 @@ impl Import<'_> {
         let may_remove =
             self.settings.removes_missing || !units.is_incomplete && self.is_complete(label);
         let is_gone = |(name, unit): &(&String, &Unit)| {
-            unit.1 == format && !units.wanted.contains_key(*name) && !units.kept.contains(*name)
+            self.has_format(unit.1)
+                && !units.wanted.contains_key(*name)
+                && !units.kept.contains(*name)
         };
         for (name, _) in section.iter().filter(|it| !may_remove && is_gone(it)) {
             self.report

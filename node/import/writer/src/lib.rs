@@ -1,12 +1,13 @@
 //! Writes the data of another server into the store. Nodes may run meanwhile. `muster_import` reads
 //! that data, and the restore of single addresses in `muster_transfer` uses the same [`Target`].
 //!
-//! Begin with the function `run`. One thread reads the source and groups its records ([`parts`]).
+//! Begin with the function `run`. One thread reads the source and groups its records ([`Reader`]).
 //! The calling thread converts each chunk to writes, and stores them through the [`Target`].
 //!
 //! The store remembers digests of what was imported (`ledger`). So a run writes only what the
 //! source has changed, and changes that users made here stay. For the same reason, an interrupted
-//! run can continue without a saved position.
+//! run can continue without a saved position. A complete run of a database saves one, so that the
+//! next run reads only the new messages (`resumption`).
 //!
 //! An address is out of service from its first change until the end of the run. An address without
 //! changes stays in service.
@@ -25,12 +26,15 @@ mod ledger;
 pub mod mechanisms;
 mod messages;
 mod nodes;
-pub mod parts;
+mod parts;
 mod push;
 mod quota;
+mod reader;
 mod refusal;
 mod removals;
 pub mod report;
+mod resumption;
+mod retractions;
 mod rooms;
 mod spool;
 mod store;
@@ -54,14 +58,15 @@ use muster_proto::options::{HostKind, Options};
 use muster_proto::room::import::ImportedRoom;
 use muster_proto::store::{FieldRange, Select, StoreError};
 use muster_proto::upload::FileLocation;
-use tokio::sync::mpsc::Receiver;
 
 use self::jobs::JobKind;
 use self::parts::{Chunk, Part};
 use self::report::{Kind, Report};
+use self::resumption::Resumption;
 pub use cancellation::{Cancelled, cancel};
 pub use ledger::{IMPORTS, Listing};
 pub use quota::check_quotas;
+pub use reader::Reader;
 pub use refusal::Refusal;
 pub use store::{Target, patiently};
 
@@ -108,7 +113,7 @@ pub enum ImportError {
 
 type Result<T = ()> = std::result::Result<T, ImportError>;
 
-/// The choices of the operator, and the facts about the source.
+/// The choices of the operator.
 pub struct Settings {
     /// Nothing is written.
     pub is_dry_run: bool,
@@ -119,9 +124,8 @@ pub struct Settings {
     pub allows_damage: bool,
     /// The domains, services, accounts and rooms to import. An empty set chooses all.
     pub only: BTreeSet<BareJid>,
-    /// The format of the source. Only a source of the same format removes what an
-    /// import has written.
-    pub format: String,
+    /// The messages that earlier runs have read are read again.
+    pub reads_all: bool,
 }
 
 /// Stores an uploaded file, and can block. The error is a text for the operator.
@@ -176,6 +180,9 @@ struct Owner {
 struct Import<'a> {
     installation: &'a dyn Installation,
     settings: Settings,
+    /// The format of the source, and those with the same data. The run removes only what a source
+    /// of these formats has brought.
+    formats: Vec<String>,
     target: Target<'a>,
     report: &'a Report,
     owners: RefCell<HashMap<BareJid, Owner>>,
@@ -201,6 +208,8 @@ struct Import<'a> {
     damaged: RefCell<BTreeSet<String>>,
     /// Records of unknown owners could not be read, so nothing is removed.
     is_damaged: Cell<bool>,
+    /// The rows of the archived messages that could not be converted.
+    lost_rows: RefCell<BTreeSet<i64>>,
     spool: RefCell<spool::Spool>,
     /// The store of uploaded files. The first file opens it.
     files: OnceCell<FileWriter>,
@@ -214,7 +223,7 @@ struct Import<'a> {
     unknown_app_servers: RefCell<BTreeSet<String>>,
 }
 
-/// Imports the chunks of a source.
+/// Imports a source.
 ///
 /// # Errors
 /// See [`ImportError`].
@@ -222,7 +231,7 @@ pub async fn run(
     installation: &dyn Installation,
     settings: Settings,
     storage: Arc<dyn Storage>,
-    chunks: Receiver<Result<Chunk>>,
+    reader: Reader,
     report: &Report,
 ) -> Result {
     let target = Target::open(installation, storage, JobKind::Import, settings.is_dry_run).await?;
@@ -234,6 +243,8 @@ pub async fn run(
     let import = Import {
         installation,
         settings,
+        formats: reader.formats.clone(),
+        lost_rows: RefCell::default(),
         target,
         report,
         owners,
@@ -255,26 +266,29 @@ pub async fn run(
         features: Features::new(muster_features::all()),
         unknown_app_servers: RefCell::default(),
     };
-    import.target.run(import.work(chunks)).await
+    import.target.run(import.work(reader)).await
 }
 
 impl Import<'_> {
-    async fn work(&self, mut chunks: Receiver<Result<Chunk>>) -> Result {
+    async fn work(&self, mut reader: Reader) -> Result {
+        let mut resumption = Resumption::load(self, &reader.description).await?;
+        reader.begin(resumption.scope())?;
+
         let mut archives = messages::Archives::default();
         let mut has_begun = false;
         let mut search = self.expects_accounts().then(choice::AccountSearch::default);
         let mut held = Some(quota::HeldChunks::default());
         let progress =
             |Progress { done, total }| self.target.set_progress("importing", done, total);
-        loop {
-            let ended = || ImportError::File("the thread that reads the source has ended".into());
+        let coverage = loop {
             let Chunk {
                 skipped,
                 mut parts,
                 position,
-                is_last,
+                coverage,
                 ..
-            } = chunks.recv().await.ok_or_else(ended)??;
+            } = reader.next().await?;
+            let is_last = coverage.is_some();
             for skipped in skipped.iter() {
                 self.note_skipped(skipped);
             }
@@ -285,6 +299,7 @@ impl Import<'_> {
             has_begun |= !parts.is_empty();
 
             parts.retain(|part| self.includes(part));
+            resumption.note_owners(&parts);
             // A damaged source has its own error and option.
             let is_damaged = skipped.iter().any(|it| it.damage == Damage::Unknown);
             search.take_if(|search| is_damaged || search.finds_user(self, &parts));
@@ -304,6 +319,7 @@ impl Import<'_> {
             }
 
             if let Some(Part::Archive(_)) = parts.first() {
+                resumption.withhold(&mut parts).await?;
                 // The store writes the messages of the chunk before, which this
                 // chunk does not read.
                 try_join(self.target.flush(), archives.import(self, parts)).await?;
@@ -313,11 +329,16 @@ impl Import<'_> {
                 self.target.flush().await?;
             }
             progress(position);
-            if is_last {
-                break;
+            if let Some(coverage) = coverage {
+                break coverage;
             }
-        }
+        };
         self.target.flush().await?;
+        if let Some(scope) = resumption.remainder(&coverage).await? {
+            reader.begin(scope)?;
+            self.import_remainder(&mut reader, &resumption, &mut archives)
+                .await?;
+        }
 
         archives.finish(self);
         self.merge_open_sections().await?;
@@ -326,6 +347,8 @@ impl Import<'_> {
         self.warn_about_mechanisms();
         self.warn_about_app_servers();
         self.warn_about_choices();
+        self.target.flush().await?;
+        resumption.save(coverage).await?;
 
         let is_handled = |address: &BareJid| {
             self.owner(address).is_some() || self.removed.borrow().contains(address)
@@ -337,6 +360,33 @@ impl Import<'_> {
             ));
         }
         Ok(())
+    }
+
+    /// Imports the whole archives of the owners that the checkpoints do not cover.
+    async fn import_remainder(
+        &self,
+        reader: &mut Reader,
+        resumption: &Resumption<'_>,
+        archives: &mut messages::Archives,
+    ) -> Result {
+        loop {
+            let mut chunk = reader.next().await?;
+            for skipped in &chunk.skipped {
+                self.note_skipped(skipped);
+            }
+
+            // The database can consider other names equal to the wanted ones.
+            chunk.parts.retain(
+                |part| matches!(part, Part::Archive(all) if resumption.lacks_messages(&all[0].owner)),
+            );
+            try_join(self.target.flush(), archives.import(self, chunk.parts)).await?;
+            let Progress { done, total } = chunk.position;
+            self.target
+                .show_progress("importing further archives", done, total);
+            if chunk.coverage.is_some() {
+                return self.target.flush().await;
+            }
+        }
     }
 
     /// Refuses a source that lacks an unknown part, because any account could be incomplete.

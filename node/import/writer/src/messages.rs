@@ -23,6 +23,7 @@ use muster_proto::{Stanza, datetime, ns};
 use super::ledger::{self, Units};
 use super::parts::Part;
 use super::report::{Kind, Outcome};
+use super::retractions::Retraction;
 use super::{Import, Owner, Result, convert};
 
 /// The field of the index with the highest imported id. No id of a message has a line feed.
@@ -61,6 +62,8 @@ struct Archive {
     seen: HashSet<u64>,
     /// The lowest id, the number and the bytes of the messages.
     size: (u64, u64, u64),
+    /// The new retractions of the present chunk, if an earlier run can have imported their messages.
+    retractions: Vec<Retraction>,
 }
 
 /// The id of a new entry. It keeps the order of the source, and is close to the time.
@@ -70,7 +73,11 @@ fn next_id(message: &Archived, previous: u64, imported_last: u64, now: u64) -> u
         .ok()
         .filter(|time| *time < now + DAY)
         .unwrap_or(0);
-    let base = time.max(previous);
+    // An excerpt does not show which earlier ids are free, so its messages follow all others.
+    let is_excerpt = message.origin.is_some_and(|row| row.is_excerpt);
+    let base = time
+        .max(previous)
+        .max(if is_excerpt { imported_last } else { 0 });
     match (base / STEP + 1) * STEP {
         _ if time > previous && message.id.parse() == Ok(time) => time,
         regular if regular > imported_last => regular,
@@ -108,7 +115,19 @@ impl Archives {
         let indexes = try_join_all(indexes).await?;
         let mut changed = vec![];
         for ((mut archive, messages, names), index) in archives.into_iter().zip(indexes) {
-            let batches = archive.import(import, messages.iter().zip(names), &index);
+            let mut batches = archive.import(import, messages.iter().zip(names), &index);
+            // Tombstones come first, because the next run would not see a stored retraction as new.
+            let retractions = std::mem::take(&mut archive.retractions);
+            let is_room = archive.room.is_some();
+            let tombstones = import
+                .tombstones(&archive.owner, is_room, &retractions)
+                .await?;
+            if !tombstones.is_empty() {
+                import
+                    .report
+                    .count(Archive::kind(is_room), Outcome::Changed, tombstones.len());
+                batches.insert(0, tombstones);
+            }
             changed.extend((!batches.is_empty()).then(|| (archive.owner.clone(), batches)));
             self.check_limits(import);
             self.current = Some(archive);
@@ -208,6 +227,7 @@ impl Archive {
             highest: 0,
             seen: HashSet::new(),
             size,
+            retractions: Vec::new(),
         })
     }
 
@@ -284,10 +304,16 @@ impl Archive {
                             format_args!("{}, id {}", self.owner, message.id),
                             reason,
                         );
+                        let row = message.origin.map(|row| row.id);
+                        import.lost_rows.borrow_mut().extend(row);
                         continue;
                     }
                 };
-                writes.push(log.raw().append(&self.owner, id, &entry));
+                if outcome == Outcome::New && imported_last > 0 {
+                    let date = convert::time(message.time);
+                    self.retractions.extend(Retraction::of(&entry, id, date));
+                }
+                writes.push(log.raw().append(&self.owner, id, &entry.to_xml()));
                 writes.push(ARCHIVE_IDS.set(&self.owner, &name, &(id, digest)));
             }
             import.report.count(kind, outcome, 1);
@@ -312,7 +338,7 @@ impl Archive {
     }
 
     /// The entry of a message.
-    fn convert(&self, source: &Archived, id: u64) -> std::result::Result<Vec<u8>, &'static str> {
+    fn convert(&self, source: &Archived, id: u64) -> std::result::Result<Stanza, &'static str> {
         let mut message = convert::message(&source.xml)?;
         let peer = || {
             source
@@ -348,7 +374,7 @@ impl Archive {
                     .unwrap_or_else(|| self.owner.clone().into())
             });
             mark(&mut message);
-            return Ok(message.to_xml());
+            return Ok(message);
         };
         if message
             .from
@@ -376,7 +402,7 @@ impl Archive {
         for author in author.iter() {
             ImportedRoom::add_author(&mut message, author, *is_anonymous);
         }
-        Ok(message.to_xml())
+        Ok(message)
     }
 }
 

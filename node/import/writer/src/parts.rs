@@ -7,8 +7,8 @@ use std::io;
 use std::mem::discriminant;
 
 use muster_import::{
-    Account, Archived, Group, Item, Node, Offline, Progress, Record, Records, Room, Skipped,
-    Tombstone, Upload,
+    Account, Archived, Coverage, Group, Item, Node, Offline, Progress, Record, Records, Room,
+    Skipped, Tombstone, Upload,
 };
 use muster_proto::pubsub::ITEMS_MAX;
 use tokio::sync::mpsc::Sender;
@@ -46,20 +46,20 @@ pub(crate) enum Part {
 
 /// Parts of one kind, each for another owner.
 #[derive(Default)]
-pub struct Chunk {
+pub(crate) struct Chunk {
     pub(crate) skipped: Vec<Skipped>,
     pub(crate) parts: Vec<Part>,
     /// The progress after this chunk.
     pub(crate) position: Progress,
-    /// The source has no further records.
-    pub(crate) is_last: bool,
+    /// Only the last chunk of a read has this.
+    pub(crate) coverage: Option<Coverage>,
     weight: usize,
     /// The weight of the last part.
     part_weight: usize,
 }
 
 /// Sends all records, until the receiver has gone.
-pub fn send_all(mut records: Records, chunks: &Sender<Result<Chunk>>) {
+pub(crate) fn send_all(mut records: Records, chunks: &Sender<Result<Chunk>>) {
     let mut chunk = Chunk::default();
     while let Some(record) = records.next() {
         let full = match record {
@@ -77,7 +77,7 @@ pub fn send_all(mut records: Records, chunks: &Sender<Result<Chunk>>) {
     }
     drop(chunks.blocking_send(Ok(Chunk {
         position: records.progress(),
-        is_last: true,
+        coverage: Some(records.coverage().clone()),
         ..chunk
     })));
 }

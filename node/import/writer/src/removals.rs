@@ -87,7 +87,7 @@ impl Import<'_> {
     async fn listed(&self, host: &str) -> Result<Vec<BareJid>> {
         let all = self.target.read(IMPORTS.all(host)).await?.into_iter();
         Ok(all
-            .filter(|(address, it)| it.format == self.settings.format && self.is_chosen(address))
+            .filter(|(address, it)| self.formats.contains(&it.format) && self.is_chosen(address))
             .map(|(address, _)| address)
             .collect())
     }

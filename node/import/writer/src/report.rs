@@ -105,6 +105,8 @@ struct State {
     losses: u64,
     warnings: BTreeSet<String>,
     has_unknown_host: bool,
+    /// The run has not read the messages of earlier runs.
+    has_excerpts: bool,
     /// The output of the complete list, or its first error.
     list: io::Result<Box<dyn Write>>,
 }
@@ -121,6 +123,7 @@ impl Report {
             losses: 0,
             warnings,
             has_unknown_host,
+            has_excerpts: false,
             list: Ok(list),
         }))
     }
@@ -184,6 +187,10 @@ impl Report {
         self.0.borrow_mut().has_unknown_host = true;
     }
 
+    pub(super) fn note_excerpts(&self) {
+        self.0.borrow_mut().has_excerpts = true;
+    }
+
     /// Whether all data of the source belongs to domains that are not configured.
     pub fn has_only_unknown_hosts(&self) -> bool {
         let state = self.0.borrow();
@@ -221,6 +228,10 @@ impl Report {
                 [&"", &"", &"", &"", &state.details],
             );
         }
+        if state.has_excerpts {
+            text +=
+                "\nThe messages of earlier runs were not read again. --read-all reads them too.\n";
+        }
         state.warnings.iter().fold(text, |text, warning| {
             format!("{text}\nwarning: {warning}\n")
         })
@@ -248,7 +259,7 @@ impl Report {
                 .iter()
                 .map(|(reason, (count, _))| (reason, count)),
         );
-        serde_json::json!({ "counts": counts, "warnings": state.warnings, "left_out": state.lines, "lost": state.losses, "reasons": reasons })
+        serde_json::json!({ "counts": counts, "warnings": state.warnings, "left_out": state.lines, "lost": state.losses, "reasons": reasons, "only_new_messages": state.has_excerpts })
     }
 
     /// The reasons for which something was left out, with examples.

@@ -32,7 +32,8 @@ const WITHOUT_RIGHTS: &str = "accepted-date announced-by-slot archive archive-id
     discarded-files domain-changes ended-rights erased-domains event-errors events file-store \
     finished-uploads form-submissions former-account group-changes history home home-changes home-checks \
     home-progress home-writers \
-    homes idempotency-keys import-heartbeat import-jobs import-lock import-request imports \
+    homes idempotency-keys import-checkpoints \
+    import-heartbeat import-jobs import-lock import-request imports \
     join-tokens journal-backlogs journal-facts journal-heads last-revisions left-uploads \
     list-entries list-state list-terms lock maintained maintenance-requests move-held moved-room \
     offline read-positions removals revision-number sent-events site-archived site-attempts \

@@ -192,6 +192,7 @@ async fn every_collection_is_restored_except_those_of_processes() {
             "event-errors",
             "file-store",
             "finished-uploads",
+            "import-checkpoints",
             "import-heartbeat",
             "import-lock",
             "import-request",

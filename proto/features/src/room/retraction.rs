@@ -68,7 +68,7 @@ pub fn retracted(by: Option<&str>, at: Timestamp) -> Element {
 
 /// The id that a message retracts, in this version of the specification or the one before. Other
 /// messages are rarely parsed.
-pub(crate) fn retracted_id(message: &Stanza) -> Option<String> {
+pub fn retracted_id(message: &Stanza) -> Option<String> {
     if !message.facts.intersects(Facts::RETRACT | Facts::AMENDMENT)
         || message.tags("retract").next().is_none()
     {

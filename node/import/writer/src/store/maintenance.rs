@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
 use super::{INTERVAL, Target, patiently};
-use crate::jobs::{JOBS, Job, JobKind, MAINTAINED};
+use crate::jobs::{CHECKPOINTS, JOBS, Job, JobKind, MAINTAINED};
 use crate::{CONCURRENT_MAX, ImportError, Refusal, Result};
 
 /// The interval at which the command looks for confirmations.
@@ -329,6 +329,20 @@ impl Target<'_> {
             return Err(ImportError::Refused(format!(
                 "{domain} is being removed, so it gets no data"
             )));
+        }
+        if self.kind == JobKind::Restore {
+            self.forget_checkpoints(domain).await?;
+        }
+        Ok(())
+    }
+
+    /// Lets the next import read all messages of a domain, because a restore can remove some.
+    async fn forget_checkpoints(&self, domain: &str) -> Result {
+        for (command, stored) in self.read(CHECKPOINTS.all(CLUSTER)).await? {
+            if stored.has_host(domain) {
+                self.send(vec![CHECKPOINTS.remove(CLUSTER, &command)])
+                    .await?;
+            }
         }
         Ok(())
     }
