@@ -184,6 +184,10 @@ long-import: needs-postgres $(if $(MUSTER),,quick) ## Import six data sets of Pr
 	tests/interop/run /dev/null none
 	$(MIGRATION)
 
+.PHONY: long-import-mariadb
+long-import-mariadb: $(if $(MUSTER),,build) needs-peers ## Import from MariaDB; with MESSAGES=10000000, of which 1,000 are new, the last run takes under a minute
+	$(SUDO) env DEBIAN_MIRROR=$(DEBIAN_MIRROR) python3 -B tests/import/mariadb.py $(or $(MUSTER),$(RELEASE)) $(TOOLS)/peers --messages 100000 $(or $(MESSAGES),10000000)
+
 .PHONY: long-import-load
 long-import-load: $(if $(MUSTER),,build) needs-postgres ## Import ACCOUNTS=10000 into three nodes while users chat and a node is killed; shows the rate, the memory and the p95
 	$(call need,command -v python3,python3)

@@ -20,10 +20,10 @@ parser.add_argument("--directory", help="the place for the source and the store"
 args = parser.parse_args()
 
 
-def measure(name, site, column):
+def measure(name, site, column, *options):
     """Runs an import, which must count all messages in this column. Returns messages a second and the peak memory in MB."""
     start = time.monotonic()
-    process = subprocess.Popen([args.muster, "import", site / "source", "--config", site / "muster.toml"], stdout=subprocess.PIPE, text=True)
+    process = subprocess.Popen([args.muster, "import", site / "source", "--config", site / "muster.toml", *options], stdout=subprocess.PIPE, text=True)
     report = process.stdout.read()
     _, status, usage = os.wait4(process.pid, 0)
     seconds = time.monotonic() - start
@@ -41,7 +41,7 @@ with tempfile.TemporaryDirectory(prefix="bench-import-", dir=args.directory) as 
     subprocess.run([sys.executable, Path(__file__).with_name("generate.py"), args.format, site / "source", *sizes], check=True)
     (site / "muster.toml").write_text('[node]\ndata = "data"\n[storage]\npath = "muster.db"\n[[domain]]\nname = "bench.example"\n')
     rate, megabytes = measure("first run", site, 0)
-    measure("second run", site, 2)
+    measure("second run", site, 2, "--read-all")
     print(f"store: {sum(path.stat().st_size for path in site.glob('muster.db*')) / 1e6:,.0f} MB")
 if rate < RATE_MIN or megabytes >= MEGABYTES_MAX:
     sys.exit(f"the targets are {RATE_MIN:,} messages a second and less than {MEGABYTES_MAX} MB")

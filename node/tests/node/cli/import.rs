@@ -3,7 +3,9 @@
 mod access;
 mod apps;
 mod behaviour;
+mod later_runs;
 mod requests;
+mod settings;
 
 use std::fmt::Write as _;
 use std::net::SocketAddr;

@@ -1,0 +1,317 @@
+//! A later run reads only the new messages of a database, and loses none. All databases share this
+//! logic, so the tests use SQLite. `tests/import/mariadb.py` uses a server.
+
+use muster_proto::archive::HISTORY;
+
+use super::*;
+
+const HALL: &str = "hall@conference.montague.lit";
+const EJABBERD: &str = "
+    CREATE TABLE users (username, server_host, password, serverkey, salt, iterationcount);
+    CREATE TABLE muc_room (name, host, server_host, opts);
+    CREATE TABLE archive (id INTEGER PRIMARY KEY, username, server_host, timestamp, peer, bare_peer, xml, nick);";
+const PROSODY: &str = "
+    CREATE TABLE prosody (host, user, store, key, type, value);
+    CREATE TABLE prosodyarchive (sort_id INTEGER PRIMARY KEY, host, user, store, key, \"when\", \"with\", type, value);
+    INSERT INTO prosody VALUES ('montague.lit', 'ann', 'accounts', 'password', 'string', 'wherefore-1');";
+
+/// The database of an old server, and the stopped server that imports it.
+struct Move {
+    server: Server,
+    file: PathBuf,
+}
+
+fn chat(id: u32, from: &str, payload: &str) -> String {
+    format!(
+        "<message xmlns='jabber:client' id='m{id}' from='{from}@{DOMAIN}/a' to='ann@{DOMAIN}' type='chat'>{payload}</message>"
+    )
+}
+
+fn body(id: u32) -> String {
+    format!("<body>{id}</body>")
+}
+
+fn time(id: u32) -> u64 {
+    1_700_000_000_000_000 + u64::from(id) * 1_000
+}
+
+impl Move {
+    fn new(schema: &str) -> Self {
+        let server = Server::of_customer();
+        let file = server.scene.folder.path().join("old.db");
+        let it = Self { server, file };
+        it.sql(schema);
+        it
+    }
+
+    /// An ejabberd whose account `ann` has the messages with these ids.
+    fn of_ejabberd(ids: &[u32]) -> Self {
+        let it = Self::new(EJABBERD);
+        it.register("ann");
+        it.add("ann", ids);
+        it
+    }
+
+    fn sql(&self, statements: &str) {
+        let database = rusqlite::Connection::open(&self.file).unwrap();
+        database.execute_batch(statements).unwrap();
+    }
+
+    fn register(&self, name: &str) {
+        self.sql(&format!(
+            "INSERT INTO users VALUES ('{name}', '{DOMAIN}', '{PASSWORD}', '', '', 0)"
+        ));
+    }
+
+    fn create_room(&self, is_persistent: bool) {
+        self.sql(&format!(
+            "DELETE FROM muc_room;
+             INSERT INTO muc_room VALUES ('hall', 'conference.{DOMAIN}', '{DOMAIN}', '[{{persistent,{is_persistent}}}]')"
+        ));
+    }
+
+    fn archive(&self, id: u32, owner: &str, peer: &str, xml: &str) {
+        let (time, xml) = (time(id), xml.replace('\'', "''"));
+        self.sql(&format!(
+            "INSERT INTO archive VALUES ({id}, '{owner}', '{DOMAIN}', {time}, '{peer}@{DOMAIN}/a', '{peer}@{DOMAIN}', '{xml}', '{peer}')"
+        ));
+    }
+
+    fn add(&self, owner: &str, ids: &[u32]) {
+        for &id in ids {
+            self.archive(id, owner, "bob", &chat(id, "bob", &body(id)));
+        }
+    }
+
+    fn say_in_room(&self, id: u32, author: &str, payload: &str) {
+        self.archive(
+            id,
+            HALL,
+            author,
+            &format!("<message type='groupchat'>{payload}</message>"),
+        );
+    }
+
+    /// Adds an entry to a list of `ann` in Prosody. All entries have the same second.
+    fn append(&self, id: u32, store: &str, xml: &str) {
+        let xml = xml.replace('\'', "''");
+        self.sql(&format!(
+            "INSERT INTO prosodyarchive VALUES ({id}, '{DOMAIN}', 'ann', '{store}', 'k{id}', 1700000000, 'bob@{DOMAIN}', 'xml', '{xml}')"
+        ));
+    }
+
+    fn import(&self, options: &[&str]) -> Value {
+        let arguments = [&["import", text(&self.file), "--json"], options].concat();
+        serde_json::from_str(&self.server.scene.says(&arguments, "")).unwrap()
+    }
+
+    /// The numbers of the new and of the unchanged messages of accounts that a run has read.
+    fn reads(&self, options: &[&str]) -> [u64; 2] {
+        let counts = &self.import(options)["counts"]["archived"];
+        ["new", "unchanged"].map(|it| counts[it].as_u64().unwrap_or(0))
+    }
+
+    /// The texts in the archive of an account or of the room. `-` is a message without one.
+    fn texts(&self, owner: &str) -> String {
+        let page = muster_proto::store::Page {
+            limit: 100,
+            ..Default::default()
+        };
+        let entries = match owner {
+            HALL => HISTORY.raw().page(HALL, page),
+            _ => ARCHIVE.raw().page(format!("{owner}@{DOMAIN}"), page),
+        };
+        let text = |(_, xml): (u64, Vec<u8>)| {
+            let message = muster_proto::Stanza::parse(&xml).unwrap();
+            message.child_text("body").unwrap_or_else(|| "-".into())
+        };
+        Vec::from_iter(self.server.read(entries).into_iter().map(text)).join(" ")
+    }
+}
+
+#[test]
+fn a_later_run_reads_the_new_messages_and_those_that_were_committed_late() {
+    let old = Move::of_ejabberd(&[1, 2, 4, 6]);
+    assert_eq!(old.reads(&[]), [4, 0]);
+
+    old.add("ann", &[3, 7]);
+    assert_eq!(old.reads(&["--dry-run"]), [2, 0]);
+    assert_eq!(old.reads(&[]), [2, 0]);
+    assert_eq!(old.reads(&[]), [0, 0]);
+    old.add("ann", &[5]);
+    assert_eq!(old.reads(&[]), [1, 0]);
+
+    assert_eq!(old.texts("ann"), "1 2 3 4 5 6 7");
+    assert_eq!(old.reads(&["--read-all"]), [0, 7]);
+}
+
+#[test]
+fn an_owner_that_an_earlier_run_has_left_out_gets_its_whole_archive() {
+    let old = Move::of_ejabberd(&[1]);
+    old.add("eve", &[2]);
+    old.create_room(false);
+    old.say_in_room(3, "ann", &body(3));
+    old.import(&[]);
+
+    old.register("eve");
+    old.add("eve", &[4]);
+    old.create_room(true);
+    assert_eq!(old.reads(&["--dry-run"]), [2, 0]);
+    assert_eq!(old.reads(&[]), [2, 0]);
+    assert_eq!([old.texts("eve"), old.texts(HALL)], ["2 4", "3"]);
+
+    // The room is left out of one run, which passes its message.
+    old.create_room(false);
+    old.say_in_room(5, "ann", &body(5));
+    assert_eq!(old.reads(&[]), [0, 0]);
+    old.create_room(true);
+    old.import(&[]);
+    assert_eq!(old.texts(HALL), "3 5");
+}
+
+#[test]
+fn a_run_for_some_addresses_hides_no_message_from_the_others() {
+    let old = Move::of_ejabberd(&[1]);
+    old.register("eve");
+    old.add("eve", &[2]);
+    let only = ["--only", "ann@montague.lit"];
+    assert_eq!(old.reads(&only), [1, 0]);
+    assert_eq!(old.reads(&only), [0, 0]);
+    assert_eq!(old.reads(&[]), [1, 1]);
+
+    old.add("eve", &[3]);
+    old.add("ann", &[4]);
+    old.import(&only);
+    old.import(&[]);
+    assert_eq!([old.texts("ann"), old.texts("eve")], ["1 4", "2 3"]);
+}
+
+#[test]
+fn a_domain_that_is_added_later_gets_its_whole_archives() {
+    let old = Move::of_ejabberd(&[1, 2]);
+    old.sql("UPDATE archive SET server_host = 'verona.lit' WHERE id = 1");
+    old.sql("INSERT INTO users VALUES ('ann', 'verona.lit', 'wherefore-1', '', '', 0)");
+    assert_eq!(old.reads(&[]), [1, 0]);
+
+    let domain = "[[domain]]\nname = 'verona.lit'\n[storage]";
+    old.server.scene.edit("[storage]", domain);
+    assert_eq!(old.reads(&[]), [1, 0]);
+    assert_eq!(old.server.read(ARCHIVE.count("ann@verona.lit")), 1);
+}
+
+#[test]
+fn a_database_that_uses_its_ids_again_is_read_whole() {
+    let old = Move::of_ejabberd(&[1, 2, 3]);
+    old.import(&[]);
+
+    // A restore has removed the last row, and a new message has got its id.
+    old.sql("DELETE FROM archive WHERE id = 3");
+    old.add("ann", &[4]);
+    old.sql("UPDATE archive SET id = 3 WHERE id = 4");
+    assert_eq!(old.reads(&[]), [1, 2]);
+
+    // Another database has none of the known ids.
+    old.add("ann", &[5]);
+    old.sql("DELETE FROM archive WHERE id < 5; UPDATE archive SET id = 0");
+    assert_eq!(old.reads(&[]), [1, 0]);
+    assert_eq!(old.texts("ann"), "1 2 3 4 5");
+}
+
+#[test]
+fn a_lost_message_fails_each_run_until_it_is_repaired() {
+    let old = Move::of_ejabberd(&[1, 2, 3, 4]);
+    // The reader refuses the first, and the writer the second.
+    old.sql("UPDATE archive SET xml = x'ff' WHERE id = 2; UPDATE archive SET xml = '<presence/>' WHERE id = 3");
+    for _ in 0..2 {
+        let (code, error) = old.server.scene.refuses(&["import", text(&old.file)], "");
+        assert!(code == 1 && error.contains("\"lost\": 2."), "{error}");
+    }
+
+    old.sql("DELETE FROM archive WHERE id IN (2, 3)");
+    old.add("ann", &[2, 3]);
+    assert_eq!(old.reads(&[]), [2, 0]);
+    assert_eq!(old.texts("ann"), "1 2 3 4");
+}
+
+#[test]
+fn a_run_that_has_failed_leaves_its_messages_to_the_next() {
+    let old = Move::of_ejabberd(&[1]);
+    old.import(&[]);
+    old.add("ann", &[2]);
+    old.register("eve");
+    old.add("eve", &[3]);
+
+    // The store refuses the second part of the run.
+    let store = rusqlite::Connection::open(old.server.scene.config().storage.path).unwrap();
+    let refusal = "CREATE TRIGGER refusal BEFORE INSERT ON fields WHEN NEW.collection = 'archive-ids' \
+                   AND NEW.owner = 'eve@montague.lit' BEGIN SELECT RAISE(FAIL, 'refused'); END";
+    store.execute_batch(refusal).unwrap();
+    old.server.scene.refuses(&["import", text(&old.file)], "");
+    store.execute_batch("DROP TRIGGER refusal").unwrap();
+
+    assert_eq!(old.reads(&[]), [1, 1]);
+    assert_eq!([old.texts("ann"), old.texts("eve")], ["1 2", "3"]);
+}
+
+#[test]
+fn the_run_after_a_restore_reads_all_messages() {
+    let old = Move::of_ejabberd(&[1]);
+    old.import(&[]);
+    let backup = old.server.back_up();
+    old.add("ann", &[2]);
+    old.import(&[]);
+
+    let restore = [
+        "restore",
+        text(&backup),
+        "--only",
+        "ann@montague.lit",
+        "--yes",
+    ];
+    old.server.scene.says(&restore, "");
+    assert_eq!(old.import(&[])["only_new_messages"], false);
+    assert_eq!(old.texts("ann"), "1 2");
+}
+
+#[test]
+fn a_retraction_removes_the_text_that_an_earlier_run_has_imported() {
+    let retract = |id: &str| format!("<retract xmlns='urn:xmpp:message-retract:1' id='{id}'/>");
+    let old = Move::of_ejabberd(&[1, 2]);
+    old.create_room(true);
+    old.say_in_room(3, "bob", &body(3));
+    old.say_in_room(4, "bob", &body(4));
+    old.import(&[]);
+
+    // Only the author can retract a message.
+    old.sql("DELETE FROM archive WHERE id IN (1, 3)");
+    old.archive(5, "ann", "bob", &chat(5, "bob", &retract("m1")));
+    old.archive(6, "ann", "eve", &chat(6, "eve", &retract("m2")));
+    old.say_in_room(7, "bob", &retract(&time(3).to_string()));
+    old.say_in_room(8, "eve", &retract(&time(4).to_string()));
+    for options in [&[][..], &["--read-all"]] {
+        old.import(options);
+        assert_eq!([old.texts("ann"), old.texts(HALL)], ["- 2 - -", "- 4 - -"]);
+    }
+}
+
+#[test]
+fn prosody_keeps_the_order_of_one_second_and_its_other_lists() {
+    let old = Move::new(PROSODY);
+    let message = |id| chat(id, "bob", &body(id));
+    let waiting = || old.server.read(OFFLINE.count("ann@montague.lit"));
+    old.append(1, "offline", &message(1));
+    old.append(2, "archive", &message(2));
+    old.append(3, "archive", &message(3));
+    old.import(&[]);
+
+    for id in [4, 5] {
+        old.append(id, "archive", &message(id));
+        assert_eq!(old.reads(&[]), [1, 0]);
+        assert_eq!(waiting(), 1);
+    }
+    assert_eq!(old.texts("ann"), "2 3 4 5");
+
+    old.sql("DELETE FROM prosodyarchive WHERE store = 'offline'");
+    old.import(&[]);
+    assert_eq!(waiting(), 0);
+}
