@@ -23,6 +23,7 @@ mod sorter;
 mod source;
 mod sql;
 mod stanzas;
+mod subscribers;
 #[cfg(test)]
 mod tests;
 mod uploads;

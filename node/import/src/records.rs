@@ -6,9 +6,9 @@ use std::{fmt, io};
 
 use crate::account::Builder;
 use crate::collector::{Fact, skipped};
-use crate::model::{Address, Archived, Damage, Group, Node, Record, Room, Subscriber};
+use crate::model::{Address, Archived, Damage, Group, Node, Record, Room};
 use crate::sorter::{self, Sorted};
-use crate::{Coverage, Error, Progress};
+use crate::{Coverage, Error, Progress, subscribers};
 
 /// The size of all parts of one account, group, room or node, in bytes. Messages and
 /// items do not count.
@@ -218,10 +218,10 @@ impl Records {
     }
 
     fn room(&mut self, prefix: &[u8], mut room: Box<Room>) -> io::Result<()> {
-        let mut subscribers = Vec::new();
+        let mut subscriber_rows = Vec::new();
         for fact in self.parts(prefix, &room.address)? {
             match fact {
-                Fact::Subscriber(_, subscriber) => subscribers.push(subscriber),
+                Fact::Subscriber(_, subscriber) => subscriber_rows.push(subscriber),
                 Fact::RoomVcard(_, xml) => room.vcard = Some(xml),
                 Fact::Nickname(_, jid, nick) => room.nicknames.push((jid, nick)),
                 _ => self.ready.push_back(skipped(
@@ -232,7 +232,8 @@ impl Records {
                 )),
             }
         }
-        self.add_subscribers(&mut room, subscribers);
+        self.ready
+            .extend(subscribers::complete(&mut room, subscriber_rows));
         if self.nicknames.0 == room.address.domain {
             let users = room
                 .affiliations
@@ -247,29 +248,6 @@ impl Records {
         room.affiliations.sort_by(|a, b| a.jid.cmp(&b.jid));
         self.ready.push_back(Record::Room(room));
         Ok(())
-    }
-
-    /// As in ejabberd, the rows of subscribers replace an older list among the room's options.
-    fn add_subscribers(&mut self, room: &mut Room, rows: Vec<Subscriber>) {
-        if !rows.is_empty() {
-            room.subscribers = rows;
-        }
-        room.subscribers.sort();
-        room.subscribers.dedup_by(|a, b| a.jid == b.jid);
-
-        // A temporary room of ejabberd lasts while it has a subscriber.
-        if !room.subscribers.is_empty()
-            && let Some(is_persistent) = room.config.get_mut("muc#roomconfig_persistentroom")
-            && *is_persistent == ["0"]
-        {
-            *is_persistent = vec!["1".to_owned()];
-            self.ready.push_back(skipped(
-                Damage::None,
-                "setting muc#roomconfig_persistentroom",
-                &room.address,
-                "The temporary room has subscribers, so it becomes persistent.",
-            ));
-        }
     }
 
     fn node(&mut self, prefix: &[u8], mut node: Box<Node>) -> io::Result<()> {

@@ -150,7 +150,7 @@ fn a_hat_without_a_definition_is_left_out_and_an_unreadable_entry_is_lost() {
 #[test]
 fn the_rows_of_subscribers_replace_the_list_in_the_options() {
     let old = format!(
-        r#"[{{subscribers,[{{{{<<"old">>,<<"a.example">>,<<"desk">>}},<<"Old">>,[<<"{MESSAGES}">>]}}]}}]"#
+        r#"[{{allow_subscription,true}},{{subscribers,[{{{{<<"old">>,<<"a.example">>,<<"desk">>}},<<"Old">>,[<<"{MESSAGES}">>]}}]}}]"#
     );
     let contents = of_sql(&format!(
         r#"INSERT INTO muc_room (name, host, opts) VALUES ('hall', 'rooms.a.example', '{old}'), ('yard', 'rooms.a.example', '{old}');
@@ -173,15 +173,19 @@ fn the_rows_of_subscribers_replace_the_list_in_the_options() {
 }
 
 #[test]
-fn a_temporary_room_stays_if_it_has_subscribers() {
-    let subscribers = r#"{subscribers,[{{<<"bo">>,<<"a.example">>,<<>>},<<"Bo">>,[]}]}"#;
+fn a_subscriber_of_a_closed_room_becomes_a_member_unless_it_is_banned() {
+    let contents = of_ejabberd(
+        r#"{members_only,true},{affiliations,[{{<<"ada">>,<<"a.example">>,<<>>},owner},{{<<>>,<<"b.example">>,<<>>},outcast}]},
+           {subscribers,[{{<<"ada">>,<<"a.example">>,<<>>},<<"Ada">>,[]},{{<<"bo">>,<<"a.example">>,<<>>},<<"Bo">>,[]},
+             {{<<"pest">>,<<"b.example">>,<<>>},<<"Pest">>,[]}]}"#,
+    );
 
-    let contents = of_ejabberd(&format!("{{persistent,false}},{subscribers}"));
-    assert_eq!(contents.room_field("persistentroom"), "1");
-    contents.assert_skipped(&["becomes persistent"]);
-
-    let contents = of_ejabberd("{persistent,false},{subscribers,[]}");
-    assert_eq!(contents.room_field("persistentroom"), "0");
+    let room = contents.room("hall");
+    let nicks = Vec::from_iter(room.subscribers.iter().map(|it| &*it.nick));
+    assert_eq!(nicks, ["Ada", "Bo"]);
+    let words = Vec::from_iter(room.affiliations.iter().map(|it| &*it.affiliation));
+    assert_eq!(words, ["owner", "outcast", "member"]);
+    contents.assert_skipped(&["is banned", "becomes a member", "allows subscriptions"]);
 }
 
 #[test]

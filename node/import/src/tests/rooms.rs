@@ -22,7 +22,7 @@ fn of_prosody(options: &str) -> Contents {
 }
 
 impl Contents {
-    pub(super) fn room_field(&self, name: &str) -> &str {
+    fn room_field(&self, name: &str) -> &str {
         &all!(self, Room)[0].config[&format!("muc#roomconfig_{name}")][0]
     }
 

@@ -212,6 +212,9 @@ impl Import<'_> {
             owner.has_open_nodes = profile.is_some() || fields.sections.contains_key(ledger::NODES);
             owner.has_open_offline = fields.sections.contains_key(ledger::OFFLINE);
         });
+        if fields.sections.contains_key(ledger::SUBSCRIPTIONS) {
+            self.subscriptions.borrow_mut().note_account(&address);
+        }
         let section = fields
             .get(ledger::DATA)?
             .filter(|_| !is_new)

@@ -31,6 +31,8 @@ pub(super) const ENTRIES: &str = muster_proto::imported::ENTRIES_SECTION;
 pub(super) const CONTACTS: &str = "contacts";
 pub(super) const NODES: &str = "nodes";
 pub(super) const OFFLINE: &str = "offline";
+/// The rooms of an account's subscriptions, or the imported history of a room with subscribers.
+pub(super) const SUBSCRIPTIONS: &str = "subscriptions";
 
 pub(super) const MAY_BE_DAMAGED: &str =
     "The source lacks it, but has unreadable records. It stays, unless you add --remove-missing.";
@@ -106,7 +108,7 @@ impl Ledger {
     pub fn places(&self) -> Result<BTreeMap<Location, u64>> {
         let merged = self.get::<Merged>(ENTRIES)?.unwrap_or_default();
         let mut places = BTreeMap::from_iter(merged.places);
-        for name in [DATA, CONTACTS, NODES, OFFLINE] {
+        for name in [DATA, CONTACTS, NODES, OFFLINE, SUBSCRIPTIONS] {
             places.extend(
                 self.get::<Section>(name)?
                     .unwrap_or_default()
@@ -179,6 +181,12 @@ impl Location {
 }
 
 impl Unit {
+    /// The unit of one write to a record of `owner`.
+    pub fn of(kind: Kind, format: u16, write: &Write, owner: &BareJid) -> Self {
+        let place = Location::of(write, owner.as_str());
+        Self(kind.stored(), format, Vec::from_iter(place))
+    }
+
     fn digest_at(&self, place: &Location) -> Option<u64> {
         self.2
             .binary_search_by(|(other, _)| other.cmp(place))

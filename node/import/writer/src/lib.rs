@@ -38,6 +38,7 @@ mod retractions;
 mod rooms;
 mod spool;
 mod store;
+mod subscriptions;
 mod tombstones;
 
 use std::cell::{Cell, OnceCell, RefCell};
@@ -217,6 +218,7 @@ struct Import<'a> {
     upload_bytes: RefCell<BTreeMap<String, u64>>,
     /// The key for digests of plain passwords.
     secret: [u8; 32],
+    subscriptions: RefCell<subscriptions::Subscriptions>,
     /// The features, which decide about their settings of rooms.
     features: Features,
     /// Some hosts of push registrations that Muster may not reach.
@@ -263,6 +265,7 @@ pub async fn run(
         files,
         upload_bytes: RefCell::default(),
         secret,
+        subscriptions: RefCell::default(),
         features: Features::new(muster_features::all()),
         unknown_app_servers: RefCell::default(),
     };
@@ -298,6 +301,7 @@ impl Import<'_> {
             }
             has_begun |= !parts.is_empty();
 
+            self.subscriptions.borrow_mut().note_copies(&parts);
             parts.retain(|part| self.includes(part));
             resumption.note_owners(&parts);
             // A damaged source has its own error and option.
@@ -344,6 +348,7 @@ impl Import<'_> {
         self.merge_open_sections().await?;
         self.remove_missing().await?;
         self.merge_contacts().await?;
+        self.finish_subscriptions().await?;
         self.warn_about_mechanisms();
         self.warn_about_app_servers();
         self.warn_about_choices();

@@ -53,6 +53,8 @@ struct Archive {
     owner: BareJid,
     /// The room, and whether it is anonymous.
     room: Option<(ImportedRoom, bool)>,
+    /// Each message stores its date, by which the room tells it from its own.
+    has_dates: bool,
     /// The highest id that earlier runs have written. `None`: it is not read yet.
     imported_last: Option<u64>,
     /// The id of the previous message, and the highest id.
@@ -219,6 +221,7 @@ impl Archive {
         let imported_last = known.is_new.then_some(0);
         let size = (u64::MAX, 0, 0);
         Some(Self {
+            has_dates: import.subscriptions.borrow().needs_dates(&owner),
             source,
             owner,
             room,
@@ -352,13 +355,12 @@ impl Archive {
             source.id.clone()
         };
         let mark = |message: &mut Stanza| {
-            imported::mark(
-                message,
-                &self.owner,
-                id,
-                &old_id,
-                convert::time(source.time),
-            )
+            let time = convert::time(source.time);
+            if self.has_dates {
+                imported::mark_with(message, &self.owner, &old_id, Some(time));
+            } else {
+                imported::mark(message, &self.owner, id, &old_id, time);
+            }
         };
         let Some((room, is_anonymous)) = &self.room else {
             let is_sent = message

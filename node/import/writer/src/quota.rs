@@ -191,7 +191,7 @@ impl Import<'_> {
             Part::Room(source) => {
                 let address = self.hosted(&source.address, HostKind::Rooms).ok()?;
                 let mut room = ImportedRoom::new(address.clone(), "");
-                self.configure(&mut room, &source.config);
+                self.configure(&mut room, source);
                 room.room().is_persistent().then_some(address)
             }
             _ => None,

@@ -12,6 +12,7 @@ use muster_proto::maintenance;
 use muster_proto::options::HostKind;
 use muster_proto::profile::PRIVATE;
 use muster_proto::room::AFFILIATIONS;
+use muster_proto::room::import::ANNOUNCED_FIELD;
 use muster_proto::session::roster::ROSTER;
 use muster_proto::store::catalogue::{self, RecordOwner, Removal};
 use muster_proto::store::{FieldRange, Page, Write};
@@ -240,8 +241,9 @@ impl Import<'_> {
                 .map(Position::Field);
             let of_maintenance =
                 maintenance::OWN_FIELDS.map(|field| Position::Field(field.to_owned()));
-            let fields = fields
-                .filter(|field| table.name != FEATURES.name || !of_maintenance.contains(field));
+            let announced = Position::Field(ANNOUNCED_FIELD.to_owned());
+            let is_internal = |it: &Position| of_maintenance.contains(it) || *it == announced;
+            let fields = fields.filter(|field| table.name != FEATURES.name || !is_internal(field));
             // The key of a room is no unit.
             let permitted = usize::from(is_room && table.name == FEATURES.name);
             if fields

@@ -11,7 +11,7 @@ use muster_proto::hooks::FEATURES;
 use muster_proto::options::HostKind;
 use muster_proto::room::ROOM;
 use muster_proto::room::affiliations::{Affiliation, Entry};
-use muster_proto::room::import::ImportedRoom;
+use muster_proto::room::import::{ANNOUNCED_FIELD, ImportedRoom};
 use muster_proto::store::Write;
 
 use super::ledger::{self, Section, Units};
@@ -127,7 +127,7 @@ impl Import<'_> {
         let is_new = known.is_none();
         let secret = known.unwrap_or_else(|| HEXLOWER.encode(&rand::random::<[u8; 32]>()));
         let mut room = ImportedRoom::new(address.clone(), &secret);
-        for field in self.configure(&mut room, &source.config) {
+        for field in self.configure(&mut room, &source) {
             self.report.detail(
                 format_args!("setting {field}"),
                 &address,
@@ -183,6 +183,8 @@ impl Import<'_> {
         source.vcard = vcard.or(source.vcard);
         let section: Section = fields.get(ledger::DATA)?.unwrap_or_default();
         let (mut units, members) = self.room_units(&mut room, &source).await?;
+        self.add_subscriptions(&room, &source.subscribers, &mut units)
+            .await?;
         end_nickname_lists(&address, &members, &section, &mut units);
         // Only a private room has members who write from outside.
         if !room.is_anonymous() || has_value(&source.config, "membersonly", "1") {
@@ -193,15 +195,18 @@ impl Import<'_> {
         self.update_owner(&address, |owner| {
             (owner.is_new, owner.room) = (is_new, Some((secret.into(), room.is_anonymous())))
         });
+        let owner = (&address, address.as_str());
         writes.extend(
-            self.merge(
-                (&address, address.as_str()),
-                (ledger::DATA, section),
-                units,
-                is_new,
-            )
-            .await?,
+            self.merge(owner, (ledger::DATA, section), units, is_new)
+                .await?,
         );
+        // The room checks its subscribers against the changes, and tells their accounts.
+        if !is_new && !writes.is_empty() {
+            writes.push(FEATURES.remove(&address, ANNOUNCED_FIELD));
+        }
+        if !source.subscribers.is_empty() || fields.sections.contains_key(ledger::SUBSCRIPTIONS) {
+            writes.extend(self.begin_history(&address, is_new).await?);
+        }
         let earlier = fields.get(ledger::ENTRIES)?.unwrap_or_default();
         writes.extend(self.hats(&address, is_new, &source.hats, earlier).await?);
         self.target.write(address.as_str(), writes);
@@ -209,12 +214,13 @@ impl Import<'_> {
     }
 
     /// Applies the configuration of the source, and returns the names of the refused fields.
-    pub(super) fn configure(&self, room: &mut ImportedRoom, config: &Form) -> Vec<String> {
-        room.configure(
-            convert::fields(config),
-            &self.options().limits,
-            &self.features,
-        )
+    pub(super) fn configure(&self, room: &mut ImportedRoom, source: &Room) -> Vec<String> {
+        let fields = convert::fields(&source.config);
+        let refused = room.configure(fields, &self.options().limits, &self.features);
+        if !source.subscribers.is_empty() {
+            room.keep_subscribers();
+        }
+        refused
     }
 
     /// Why a room is left out. `is_new`: no earlier run has imported it.

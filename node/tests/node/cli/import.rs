@@ -6,6 +6,7 @@ mod behaviour;
 mod later_runs;
 mod requests;
 mod settings;
+mod subscriptions;
 
 use std::fmt::Write as _;
 use std::net::SocketAddr;

@@ -72,7 +72,7 @@ impl HistoryEntry {
         let mut stanza = self.stanza.clone();
         remove_author(&mut stanza);
 
-        if self.at != archive::time_of(self.id) {
+        if imported::has_date(&stanza, room) {
             // The entry contains its real date, which clients must not get. `identify` removes it.
             let mut message = stanza.to_element();
             imported::identify(self.id, Some(&mut message), room.as_str());

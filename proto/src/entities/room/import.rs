@@ -6,34 +6,29 @@ use jid::{BareJid, Jid};
 use super::affiliations::{Affiliation, Entry};
 use super::anonymity::hide_sender;
 use super::archived::add_author;
+pub use super::imported_history::ImportedHistory;
 use super::join::nickname;
 use super::key::RoomKey;
 use super::members::KeptNicks;
 use super::quota::QuotaOwner;
 use super::settings::Settings;
-use super::subscribers::Subscriber;
+use super::subscribers::{Announced, Subscriber, Subscribers, TEMPORARY};
 use super::{Room, Subject};
-use crate::entities::hooks::{FeatureChange, Features, State};
+use crate::entities::hooks::{FEATURES, FeatureChange, Features, State};
 use crate::entities::machine::{Machine, Timestamp};
 use crate::entities::session::subscribed_rooms::SubscribedRoom;
 use crate::form::{Field, Form, FormKind};
 use crate::model::accounts::references::is_local;
-use crate::model::archive::next_id;
 use crate::model::mucsub::{ALLOW_FIELD, Subscription};
 use crate::model::options::{Limits, Options};
 use crate::ns;
 use crate::stanza::{Facts, Kind, MessageType, Stanza, StanzaError};
-use crate::store::Write;
+use crate::store::{Codec, Select, Write};
 use crate::xml::{Build, el};
 
-/// The writes of an imported subscription.
-pub struct SubscriptionWrites {
-    /// The record of the room, and the index that leads from the user to the room.
-    pub of_room: Vec<Write>,
-    /// The record of a local user's account. No entity of that account may run meanwhile. Without
-    /// this write, the account learns of the subscription at the room's first stanza.
-    pub of_account: Option<Write>,
-}
+/// The field of a room's states which shows that the room has checked its subscribers, and has told
+/// their accounts. Without it, the room does both at its next stanza.
+pub const ANNOUNCED_FIELD: &str = Announced::NAME;
 
 /// A persistent room that is being built outside the cluster.
 pub struct ImportedRoom(Room);
@@ -163,54 +158,46 @@ impl ImportedRoom {
             .collect()
     }
 
-    /// Allows subscriptions, and returns the write of the room's settings. Otherwise the room would
-    /// drop its subscribers.
-    pub fn allow_subscriptions(&mut self) -> Write {
+    /// Lets a configured room keep its subscribers: it allows subscriptions, and a temporary room
+    /// is stored while it has any.
+    pub fn keep_subscribers(&mut self) {
         let states = &mut self.0.features;
         let mut settings = states.get::<Settings>().cloned().unwrap_or_default();
         settings.set_flag(ALLOW_FIELD, true);
+        settings.set_flag(TEMPORARY, !self.0.config.persistent);
         states.apply(FeatureChange::new::<Settings>(&settings));
-        self.0
-            .feature_write(Settings::NAME, self.0.features.json(Settings::NAME))
+        self.0.config.persistent = true;
     }
 
-    /// The writes of one subscription. `None`: its nickname is invalid.
-    ///
-    /// The user gets no message from before `now` as an offline message. With `shows_older`, the
-    /// user's archive shows those messages. That suits a server that has stored no copies there.
+    /// The prepared form of a nickname. `None`: it is invalid.
+    pub fn prepared_nick(&self, nick: &str) -> Option<String> {
+        let jid = self.0.address.with_resource_str(nick).ok()?;
+        nickname(&jid).ok()?;
+        Some(jid.resource().as_str().to_owned())
+    }
+
+    /// A valid nickname that does not reveal who the user is.
+    pub fn neutral_nick(&self, user: &BareJid) -> String {
+        self.0.neutral_nick(user)
+    }
+
+    /// The writes of one subscription: the record of the room, and the index that leads from the
+    /// user to the room. The room also needs an [`ImportedHistory`], and a local user an
+    /// [`AccountSubscription`].
     pub fn subscription_writes(
         &self,
         user: &BareJid,
-        mut subscription: Subscription,
-        now: Timestamp,
-        shows_older: bool,
+        subscription: Subscription,
         options: &Options,
-    ) -> Option<SubscriptionWrites> {
-        let room = &self.0.address;
-        let jid = room.with_resource_str(&subscription.nick).ok()?;
-        nickname(&jid).ok()?;
-        jid.resource().as_str().clone_into(&mut subscription.nick);
-
-        let position = next_id(0, now);
-        let is_local = is_local(user, options);
+    ) -> Vec<Write> {
         // ejabberd lets each subscriber write.
         let record = Subscriber {
             has_voice: true,
+            is_imported: true,
             ..Subscriber::default()
         };
-        let start = if shows_older { 0 } else { position };
-        let record = record.with(Some(subscription.clone()), start, is_local);
-
-        let of_account = SubscribedRoom {
-            position,
-            subscription: Some(subscription),
-            is_chosen: true,
-            end: None,
-        };
-        Some(SubscriptionWrites {
-            of_room: self.0.subscriber_writes(user, Some(&record), options),
-            of_account: is_local.then(|| SubscribedRoom::write(Some(&of_account), user, room)),
-        })
+        let record = record.with(Some(subscription), 0, is_local(user, options));
+        self.0.subscriber_writes(user, Some(&record), options)
     }
 
     /// Whether only moderators see real addresses.
@@ -242,5 +229,67 @@ impl ImportedRoom {
             is_anonymous,
             None,
         );
+    }
+}
+
+/// The record of a subscription in the account of a local user. It follows the record of the room.
+pub struct AccountSubscription<'a> {
+    /// The account.
+    pub user: &'a BareJid,
+    /// The room.
+    pub room: &'a BareJid,
+}
+
+/// The stored record that a room has of a user, also of a former subscriber.
+pub struct RoomRecord(Subscriber);
+
+/// The stored record that an account has of a room.
+pub struct AccountRecord(SubscribedRoom);
+
+impl AccountSubscription<'_> {
+    /// The write for an account that has no record yet.
+    pub fn first_write(&self, subscription: Subscription) -> Write {
+        let record = SubscribedRoom {
+            subscription: Some(subscription),
+            is_chosen: true,
+            ..SubscribedRoom::default()
+        };
+        SubscribedRoom::write(Some(&record), self.user, self.room)
+    }
+
+    /// The record of the room.
+    pub fn of_room(&self) -> Select<Option<RoomRecord>> {
+        let field = Subscribers::field(self.user);
+        let select = FEATURES.with(Codec::JSON).get(self.room, field.as_str());
+        select.map(|it| it.map(RoomRecord))
+    }
+
+    /// The record of the account.
+    pub fn of_account(&self) -> Select<Option<AccountRecord>> {
+        let field = SubscribedRoom::field(self.room);
+        let select = FEATURES.with(Codec::JSON).get(self.user, field.as_str());
+        select.map(|it| it.map(AccountRecord))
+    }
+
+    /// The write with which the account follows an import into the room. The account keeps its
+    /// position. `None`: it needs no write.
+    pub fn update(
+        &self,
+        of_room: Option<RoomRecord>,
+        of_account: Option<AccountRecord>,
+    ) -> Option<Write> {
+        let old = of_account.map(|it| it.0);
+        let new = match of_room.map(|it| it.0) {
+            None => None,
+            // The room itself has told the account of any other state.
+            Some(record) if !record.is_imported || record.subscription.is_none() => return None,
+            Some(record) => Some(SubscribedRoom {
+                position: old.as_ref().map_or(0, |it| it.position),
+                subscription: record.subscription,
+                is_chosen: record.inviter.is_none(),
+                end: None,
+            }),
+        };
+        (new != old).then(|| SubscribedRoom::write(new.as_ref(), self.user, self.room))
     }
 }

@@ -222,7 +222,7 @@ impl Room {
     }
 
     /// A nickname that does not reveal who the member is.
-    fn neutral_nick(&self, user: &BareJid) -> String {
+    pub(super) fn neutral_nick(&self, user: &BareJid) -> String {
         let digest = self.digest(format!("nickname of {user}").as_bytes());
         let letters = digest.chars().filter(char::is_ascii_alphanumeric);
         let suffix: String = letters.take(NEUTRAL_CHARS).collect();

@@ -38,6 +38,7 @@ mod features;
 mod hidden;
 pub mod history;
 pub mod import;
+mod imported_history;
 pub mod inspection;
 mod invite;
 mod join;
@@ -258,6 +259,7 @@ pub(crate) fn state_kinds() -> Vec<StateKind> {
         StateKind::of::<quota::QuotaOwner>(),
         StateKind::of::<settings::Settings>(),
         StateKind::of::<site_repair::RestoredSessions>(),
+        StateKind::of::<imported_history::ImportedHistory>(),
         StateKind::of::<subscribers::Announced>(),
         StateKind::of::<subscribers::Subscribers>(),
         StateKind::of::<versions::WantsVersions>(),

@@ -35,10 +35,11 @@ struct Reading {
     has_more_periods: bool,
 }
 
-/// The parts of a request that lie in the periods, in the direction of the request.
-fn pages(request: &Read, periods: &[Period], end: u64) -> Vec<Page> {
+/// The parts of a request that lie in the periods, in the direction of the request. Only the ids
+/// after `start` and up to `end` count.
+fn pages(request: &Read, periods: &[Period], start: u64, end: u64) -> Vec<Page> {
     let page = |period: &Period| {
-        let after = period.after.max(request.after.unwrap_or(0));
+        let after = period.after.max(request.after.unwrap_or(0)).max(start);
         let last = period.until.unwrap_or(end).min(end);
         let before = request.before.unwrap_or(u64::MAX).min(last + 1);
         (after.saturating_add(1) < before).then(|| Page {
@@ -79,7 +80,8 @@ impl Room {
         let end = self.newest_message_id();
         let mut pages = match self.reader(&user, step) {
             Ok(record) if self.archives_for_subscribers(step) => {
-                pages(&request, &record.periods, end)
+                let start = self.imported_until(record, &request).unwrap_or(0);
+                pages(&request, &record.periods, start, end)
             }
             Ok(_) => vec![],
             Err(error) => return step.refuse(&iq, error),
@@ -180,6 +182,8 @@ impl Room {
         let node = Node::of(&entry.stanza);
         let x = entry.stanza.child("x", ns::MUC_USER);
         if !record.covers(id, node)
+            || self.imported_until(record, request).is_some()
+                && imported::has_date(&entry.stanza, &self.address)
             || self.hides_message(|| x.clone(), user, env)
             || request.is_delivery && entry.stanza.child("retracted", ns::RETRACT).is_some()
         {

@@ -60,6 +60,9 @@ pub(super) struct Subscriber {
     pub(super) has_voice: bool,
     /// Oldest first. The users of other servers have none, because their servers store for them.
     pub(super) periods: Vec<Period>,
+    /// The user has subscribed on another server: see `imported_history.rs`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_imported: bool,
 }
 
 impl Subscriber {
@@ -136,6 +139,13 @@ pub(super) struct Subscribers {
     by_user: BTreeMap<BareJid, Subscriber>,
     #[serde(skip)]
     index: NickIndex,
+}
+
+impl Subscribers {
+    /// The stored field of a user.
+    pub(super) fn field(user: &BareJid) -> String {
+        format!("{}\n{user}", Self::NAME)
+    }
 }
 
 impl State for Subscribers {
@@ -299,8 +309,7 @@ impl Room {
             )
         };
 
-        let field = format!("{}\n{user}", Subscribers::NAME);
-        vec![self.feature_write(&field, json), index]
+        vec![self.feature_write(&Subscribers::field(user), json), index]
     }
 
     /// Sets or removes a record, and tells the user's account. The caller must persist the result.
@@ -410,6 +419,9 @@ impl Room {
         if self.features.get::<Announced>().is_some() {
             return;
         }
+
+        // An import can have changed the subscribers and the affiliations independently.
+        self.follow_subscribers(step);
 
         let mut writes = Vec::new();
         for (user, record) in self.subscriber_records() {

@@ -64,8 +64,12 @@ impl SubscribedRoom {
     /// The write that stores or removes the record of a room.
     pub(crate) fn write(record: Option<&Self>, account: &BareJid, room: &BareJid) -> Write {
         let json = record.map(|it| serde_json::json!(it).to_string());
-        let field = format!("{}\n{room}", SubscribedRooms::NAME);
-        FEATURES.set_or_remove(account, &field, json.as_ref())
+        FEATURES.set_or_remove(account, &Self::field(room), json.as_ref())
+    }
+
+    /// The stored field of a room.
+    pub(crate) fn field(room: &BareJid) -> String {
+        format!("{}\n{room}", SubscribedRooms::NAME)
     }
 }
 

@@ -35,12 +35,28 @@ const ID_AND_DIGEST: Codec<(u64, u64)> = Codec {
 
 /// Gives the message of the entry `id` the id and the time that clients know.
 pub fn mark(message: &mut Stanza, archive: &BareJid, id: u64, old_id: &str, time: Timestamp) {
+    let differs = time.0 / 1_000 != time_of(id).0 / 1_000;
+    mark_with(message, archive, old_id, differs.then_some(time));
+}
+
+/// As [`mark`], and the caller decides whether the message stores its date.
+pub fn mark_with(message: &mut Stanza, archive: &BareJid, old_id: &str, date: Option<Timestamp>) {
     remove_forged(message, archive);
-    let stamp = (time.0 / 1_000 != time_of(id).0 / 1_000).then(|| datetime::stamp(time));
     let element = el("stanza-id", ns::SID)
         .with("by", archive.as_str())
         .with("id", old_id);
-    message.push(&element.with_some(STAMP, stamp));
+    message.push(&element.with_some(STAMP, date.map(datetime::stamp)));
+}
+
+/// Whether a message of this archive stores its date. Only an imported one does.
+pub fn has_date(message: &Stanza, archive: &BareJid) -> bool {
+    let is_dated = |it: &Element| {
+        it.is("stanza-id", ns::SID)
+            && it.attr("by") == Some(archive.as_str())
+            && it.attr(STAMP).is_some()
+    };
+    memchr::memmem::find(&message.inner, b" stamp=").is_some()
+        && message.children().iter().any(is_dated)
 }
 
 /// The id and the time that clients know for the entry `id`. Removes the stored

@@ -1,4 +1,4 @@
-//! Installed apps keep their push registrations, their subscriptions to rooms and their hats.
+//! Installed apps keep their push registrations and their hats.
 
 use muster_proto::accounts::references::REFERENCES;
 use muster_proto::hooks::FEATURES;
@@ -11,21 +11,21 @@ const GATEWAY: &str = "gateway@capulet.lit/push";
 
 impl Server {
     /// A server with the customer's domain, and with the account of the app server.
-    fn with_gateway() -> Self {
+    pub(super) fn with_gateway() -> Self {
         let server = Self::new(Scene::new(&format!("[[domain]]\nname = '{DOMAIN}'\n")));
         let user = format!("gateway@capulet.lit {PASSWORD}\n");
         server.scene.says(&["user", "import", "-"], &user);
         server
     }
 
-    fn gateway(&self) -> Client {
+    pub(super) fn gateway(&self) -> Client {
         let mut client = Client::connect(self.xmpp);
         client.enter("gateway", "capulet.lit", PASSWORD, Some("push"));
         client
     }
 
     /// Imports what a real server has written.
-    fn import_real(&self, source: &str) -> String {
+    pub(super) fn import_real(&self, source: &str) -> String {
         let folder = self.scene.folder.path();
         let archive = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/import/apps.tar.gz");
         let unpacked = Command::new("tar")
