@@ -21,7 +21,7 @@ mod safe;
 mod single_server;
 mod sites;
 mod strangers;
-mod submitted_requests;
+pub(super) mod submitted_requests;
 mod subscriptions;
 mod unloaded;
 mod waiting;

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use jid::BareJid;
 use muster_proto::accounts::Operation;
-use muster_proto::machine::Machine;
+use muster_proto::domains::DomainState;
+use muster_proto::machine::{Input, Machine};
 use muster_proto::session::published_presence::{publication, withdrawal};
 use muster_proto::session::{Excerpt, Unloaded};
 use muster_proto::stanza::{Condition, IqType, Kind, Stanza};
@@ -162,6 +163,20 @@ fn it_ends_with_the_access_of_the_account() {
         assert_eq!(condition(&try_publish(&mut world, ACCOUNT, "a")), refusal);
         assert_eq!(hears(&mut world, romeo), [""; 0]);
     }
+}
+
+#[test]
+fn it_ends_with_a_suspension_of_the_domain() {
+    let (mut world, romeo) = without_juliet();
+    publish(&mut world, ACCOUNT, "In a call");
+    world.hears(romeo);
+
+    let domains = &world.options.domains;
+    domains.update("capulet.lit", |it| it.state = DomainState::Suspended);
+    world.session_input(ACCOUNT, Input::Shutdown);
+    assert_eq!(hears(&mut world, romeo), [UNAVAILABLE]);
+    let refusal = try_publish(&mut world, ACCOUNT, "In a call");
+    assert_eq!(condition(&refusal), Condition::Conflict);
 }
 
 #[test]

@@ -42,8 +42,18 @@ fn to_xml(response: &Stanza) -> String {
     String::from_utf8(answer_in(response).unwrap().to_xml()).unwrap()
 }
 
+/// The answer to a request of the type `get`.
+pub(in crate::tests) fn get_as(
+    world: &mut World,
+    account: &str,
+    to: &str,
+    payload: &str,
+) -> String {
+    to_xml(&submit(world, account, (IqType::Get, to), payload).unwrap())
+}
+
 fn get(world: &mut World, to: &str, payload: &str) -> String {
-    to_xml(&submit(world, ACCOUNT, (IqType::Get, to), payload).unwrap())
+    get_as(world, ACCOUNT, to, payload)
 }
 
 fn set(world: &mut World, to: &str, payload: &str) {

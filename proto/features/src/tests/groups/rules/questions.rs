@@ -5,6 +5,7 @@ use muster_proto::options::RoomCreators;
 use muster_proto::rules::ask::{FilterAnswer, Question};
 
 use super::*;
+use crate::tests::session::submitted_requests::get_as;
 
 const SERVICE: &str = include_str!("../../../../../../docs/rules/service.toml");
 const POINTS: &str = "urn:example:points";
@@ -329,6 +330,34 @@ fn a_filter_answers_a_request_to_each_kind_of_address_once() {
         condition: Some("item-not-found".into()),
     });
     assert_has(&answer(&mut world, ann, &own), &["<item-not-found"]);
+}
+
+#[test]
+fn filters_and_walls_apply_to_a_request_that_the_api_sends_as_a_user() {
+    let (mut world, [ann, bob, _]) = served(&asking(&format!("namespace = ['{POINTS}']")));
+    join(&mut world, ann, HALL);
+    let points = format!("<query xmlns='{POINTS}'/>");
+    for to in [
+        "capulet.lit",
+        "ann@capulet.lit",
+        "cat@capulet.lit/r",
+        HALL,
+        "mantua.lit",
+    ] {
+        let answer = get_as(&mut world, "ann@capulet.lit", to, &points);
+        assert_has(&answer, &[ANSWERED]);
+        assert_eq!(asked(&mut world).len(), 1, "{to}");
+        let answer = get_as(&mut world, "bob@capulet.lit", to, &points);
+        assert_has(&answer, &["Not you."]);
+        asked(&mut world);
+    }
+
+    set(&mut world, "capulet.lit", WALL);
+    heard(&mut world, bob);
+    let ping = "<ping xmlns='urn:xmpp:ping'/>";
+    let answer = get_as(&mut world, "ann@capulet.lit", "bob@capulet.lit/r", ping);
+    assert_has(&answer, &[REFUSED]);
+    assert_eq!(heard(&mut world, bob), "");
 }
 
 #[test]
