@@ -74,6 +74,7 @@ const PAGES: &[Page] = pages![
     Develop "tutorial" "Tutorial: a support chat" "docs/tutorial.md",
     Develop "api" "HTTP API" "docs/api.md",
     Develop "conversations" "Conversations" "docs/conversations.md",
+    Develop "mucsub" "MucSub" "docs/mucsub.md",
     Develop "events" "Webhooks and events" "docs/events.md",
     Develop "rules" "Delivery rules" "docs/rules.md",
     Develop "account-services" "Your own login service" "docs/account-services.md",

@@ -317,6 +317,15 @@ pub(super) static COMMANDS: std::sync::LazyLock<Vec<Definition>> = commands! {
     /// Make a user an owner, an administrator or a member. `none` ends that, or a ban
     "room set-affiliation ROOM JID AFFILIATION" ["hall@conference.example.org romeo@example.org member"]
         call: "POST /rooms/{room}/affiliations", done: "{jid} has the affiliation {affiliation} in {room}";
+    /// List the subscribers of a room (MucSub)
+    "room subscribers ROOM" ["hall@conference.example.org"] call: "GET /rooms/{room}/subscribers", list: "subscribers",
+        columns: "jid nick nodes";
+    /// Subscribe a user, who then writes and gets the room's messages without joining it
+    "room subscribe ROOM JID NICK" ["hall@conference.example.org romeo@example.org Romeo --nodes messages subject"]
+        call: "POST /rooms/{room}/subscribers", done: "{jid} is subscribed to {room}";
+    /// End the subscription of a user
+    "room unsubscribe ROOM CONTACT" ["hall@conference.example.org romeo@example.org"]
+        call: "DELETE /rooms/{room}/subscribers/{contact}", done: "{contact} is not subscribed to {room}";
     /// Set the role of an occupant, until the occupant leaves
     "room set-role ROOM NICK ROLE" ["hall@conference.example.org Romeo moderator"]
         call: "POST /rooms/{room}/roles", done: "{nick} has the role {role} in {room}";

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use muster_proto::mucsub::ALLOW_FIELD;
 use muster_rooms::routes::room_admin::{FormField, RoomConfiguration};
 use serde_json::{Value, json};
 
@@ -17,7 +18,7 @@ pub(super) fn parse_settings(input: &mut Value) -> Result<(), Failure> {
         let (name, value) = pair
             .split_once('=')
             .ok_or_else(|| to_failure(format!("{pair}: write NAME=VALUE")))?;
-        let name = if name.contains(['#', '}']) {
+        let name = if name.contains(['#', '}']) || name == ALLOW_FIELD {
             name.to_owned()
         } else {
             format!("{PREFIX}{name}")

@@ -14,6 +14,7 @@ use crate::entities::machine::{Timestamp, answers};
 use crate::entities::pubsub::{Node, Nodes, PUBSUB, Subscription, content_field, parse_payload};
 use crate::entities::session::offline::OFFLINE;
 use crate::entities::session::roster::{self, REQUESTS, ROSTER};
+use crate::entities::session::subscribed_rooms;
 use crate::model::archive;
 use crate::model::profile::{PRIVATE, VCARD};
 use crate::model::sasl::{Credentials, Hash};
@@ -179,6 +180,8 @@ pub fn contents(stored: Stored, nodes: &PersonalNodes, more: Option<Element>) ->
             .chain(&more)
             .flat_map(|element| line(element, ns::PIE)),
     );
+    let subscriptions = subscribed_rooms::exported(&stored.states);
+    out.extend(subscriptions.iter().flat_map(|it| line(it, ns::PIE)));
     nodes.write(&mut out);
     out
 }

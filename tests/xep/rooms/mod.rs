@@ -7,6 +7,7 @@ mod entering;
 mod inviting;
 mod leaving;
 mod moderating;
+mod subscribing;
 mod talking;
 
 /// Where most scenes happen.

@@ -4,6 +4,7 @@ mod declarations;
 mod memberships;
 pub mod room_admin;
 pub mod rooms;
+mod subscribers;
 
 use muster_api::permission::{by_handler, by_path};
 use muster_api::{Operation, operations};
@@ -32,6 +33,14 @@ pub static OPERATIONS: &[Operation] = operations! {
     /// Sets the affiliation of a user. `outcast` bans the user, or a whole domain. 409: the lists
     /// are full, or the nickname is taken.
     post "/rooms/{jid}/affiliations" by_path(Scope::Rooms) => room_admin::set_affiliation;
+    /// A page of the subscribers of a room (MucSub), sorted by address.
+    get "/rooms/{jid}/subscribers" by_path(Scope::Read) => subscribers::list;
+    /// Subscribes a user, or changes the subscription. The room must allow subscriptions. A user
+    /// who would need an invitation becomes a member. 409: the lists are full, or the nickname is
+    /// taken.
+    post "/rooms/{jid}/subscribers" by_path(Scope::Rooms) => subscribers::add;
+    /// Ends the subscription of a user, if there is one. The user's affiliation stays.
+    delete "/rooms/{jid}/subscribers/{contact}" by_path(Scope::Rooms) => subscribers::remove;
     /// Sets the role of an occupant. `none` kicks the occupant.
     post "/rooms/{jid}/roles" by_path(Scope::Rooms) => room_admin::set_role;
     /// A page of the rooms of which an account is an owner, an administrator or a member, also

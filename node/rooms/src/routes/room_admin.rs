@@ -395,7 +395,11 @@ pub(super) async fn set_role(
 }
 
 /// Sends the change of a role or an affiliation.
-async fn administer(shared: &Shared, room: &BareJid, item: Element) -> Result<Stanza, ApiError> {
+pub(super) async fn administer(
+    shared: &Shared,
+    room: &BareJid,
+    item: Element,
+) -> Result<Stanza, ApiError> {
     let query = el("query", ns::MUC_ADMIN).child(item);
     request(shared, IqType::Set, room, &query).await
 }

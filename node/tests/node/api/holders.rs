@@ -30,7 +30,7 @@ const WITHOUT_RIGHTS: &str = "accepted-date announced-by-slot archive archive-id
     archive-store archive-sweep audit-log backup-runs block-list block-list-revisions \
     conversation-order conversation-totals conversation-updates conversations crashes \
     discarded-files domain-changes ended-rights erased-domains event-errors events file-store \
-    finished-uploads form-submissions former-account group-changes history home home-changes home-checks \
+    finished-uploads foreign-subscriptions form-submissions former-account group-changes history home home-changes home-checks \
     home-progress home-writers \
     homes idempotency-keys import-checkpoints \
     import-heartbeat import-jobs import-lock import-request imports \

@@ -34,6 +34,7 @@ mod rules;
 mod scopes;
 mod settings;
 mod sites;
+mod subscribers;
 mod suspension;
 mod tasks;
 mod tenants;

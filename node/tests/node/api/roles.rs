@@ -231,6 +231,17 @@ const OTHERS: &[(&str, &str, &str)] = &[
     ("GET /rooms/{jid}", HALL, READERS),
     ("GET /rooms/{jid}/configuration", HALL, READERS),
     ("GET /rooms/{jid}/affiliations", HALL, READERS),
+    ("GET /rooms/{jid}/subscribers", HALL, READERS),
+    (
+        r#"POST /rooms/{jid}/subscribers {"jid":"a@mantua.lit","nick":"a"}"#,
+        HALL,
+        "capulet appointed rooms",
+    ),
+    (
+        "DELETE /rooms/{jid}/subscribers/{contact}",
+        HALL,
+        "capulet appointed rooms",
+    ),
     (
         r#"PATCH /rooms/{jid}/configuration {"values":{}}"#,
         HALL,

@@ -91,6 +91,7 @@ const NUMBERS: &[Limit] = &[
     ("POST /rooms", 2, "quota of 4", |_, n| json!({ "jid": format!("{n}{ROOM}") })),
     (AFFILIATION, 4, "are full", |_, n| json!({ "jid": format!("{n}@b.test"), "affiliation": "member" })),
     ("PUT /rooms/{jid}", 0, "are full", |_, _| json!({ "affiliations": [{ "jid": "new@b.test", "affiliation": "member" }] })),
+    ("POST /rooms/{jid}/subscribers", 0, "are full", |_, _| json!({ "jid": "new@b.test", "nick": "New" })),
     ("POST /traces", 3, "too many traces", |_, _| json!({ "jid": USER })),
     ("invite", 0, "invitations", |_, _| json!({})),
     ("create-account", 0, "invitations", |_, _| json!({})),
@@ -179,7 +180,7 @@ impl Tenant {
         let address = free_address();
         let api = Api::with(&format!(
             "[[listener]]\nkind = 'client'\naddress = '{address}'\ntls = 'none'\n[auth]\niterations = 4096\n\
-             [limits]\nroom_affiliations_max = 4\n[[domain]]\nname = 'capulet.lit'\n{sections}"
+             [limits]\nroom_affiliations_max = 4\n[rooms]\nallow_subscription = true\n[[domain]]\nname = 'capulet.lit'\n{sections}"
         ));
         api.does(
             "POST",

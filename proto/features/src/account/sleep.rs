@@ -110,7 +110,9 @@ impl Sleeper {
     /// registration and a room.
     fn of(session: &Session, client: &Resource, date: Timestamp) -> Option<Self> {
         let registration = push::registration_of(session, client).filter(|_| !session.anonymous)?;
-        let occupancies = client.features.get::<Occupancies>()?.occupied_by(client);
+        let mut occupancies = client.features.get::<Occupancies>()?.occupied_by(client);
+        // A subscriber is notified of each message only while it is outside the room.
+        occupancies.retain(|room| !session.gets_messages_of(room));
         occupancies.rooms().next()?;
         let jid = client.jid.clone();
         let until = date.after(SLEEP_TIME_MAX);

@@ -4,9 +4,9 @@
 use jid::{BareJid, FullJid, Jid};
 use minidom::Element;
 
-use super::affiliations::{Affiliation, Role};
+use super::affiliations::Role;
 use super::config::Config;
-use super::errors::{malformed, no_room};
+use super::errors::{lists_full, malformed, no_room};
 use super::join::nickname;
 use super::nick_index::comparable;
 use super::occupants::Occupant;
@@ -168,7 +168,7 @@ impl Room {
         if self.subscriptions().count() < places {
             Ok(())
         } else {
-            Err(Condition::ResourceConstraint.text("This room has too many subscribers."))
+            Err(lists_full())
         }
     }
 
@@ -268,8 +268,9 @@ impl Room {
         };
 
         let writes = self.end_subscriptions(&[user], step);
-        self.destroy_if_empty(step);
         answer_when_stored(writes, iq.result(None), step);
+        // The removal of the room must follow those writes.
+        self.destroy_if_empty(step);
     }
 
     /// Lists the subscribers for a moderator or a subscriber.
@@ -310,7 +311,7 @@ impl Room {
         let nick = &record.subscription.as_ref()?.nick;
 
         let jid = self.address.with_resource_str(nick).ok()?;
-        let least = if record.has_voice && self.own_affiliation(&user) != Affiliation::Outcast {
+        let least = if record.has_voice {
             Role::Participant
         } else {
             Role::None

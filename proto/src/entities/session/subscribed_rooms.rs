@@ -14,21 +14,23 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use jid::{BareJid, Jid};
+use minidom::Element;
 use serde::{Deserialize, Serialize};
 
 use super::offline::delay;
 use super::{Change, Resource, Session};
 use crate::entities::hooks::state::by_address;
-use crate::entities::hooks::{FEATURES, FeatureChange, State};
+use crate::entities::hooks::{FEATURES, FeatureChange, State, States};
 use crate::entities::machine::{ClusterTime, Machine, SessionId, Step};
 use crate::entities::sm_queue::UnackedStanza;
 use crate::model::archive;
-use crate::model::mucsub::{self, Batch, Link, Read, Status, SubscriberCopy, Subscription};
+use crate::model::classify::classify;
+use crate::model::mucsub::{self, Batch, Link, Node, Read, Status, SubscriberCopy, Subscription};
 use crate::ns;
 use crate::stanza::{Facts, IqType, Kind, MessageType, Stanza};
 use crate::store::Write;
 use crate::store::catalogue::Damaged;
-use crate::xml::el;
+use crate::xml::{Build, el};
 
 // queue: Subscribed rooms whose messages an account has missed | {ROOMS_MAX} for each account | FIFO | {READ_TIMEOUT} | A further subscription is refused.
 
@@ -172,6 +174,14 @@ impl Session {
     pub fn subscribed_rooms(&self) -> impl Iterator<Item = (&BareJid, &Subscription)> {
         self.room_records()
             .filter_map(|(room, it)| Some((room, it.subscription.as_ref()?)))
+    }
+
+    /// Whether the user gets the messages of this room without being in it.
+    pub fn gets_messages_of(&self, room: &BareJid) -> bool {
+        let subscription = self
+            .room_record(room)
+            .and_then(|it| it.subscription.as_ref());
+        subscription.is_some_and(|it| it.nodes.contains(Node::Messages))
     }
 
     /// Whether the address belongs to a room to which the user or the operator has subscribed.
@@ -474,7 +484,8 @@ impl Session {
     }
 
     /// Takes the newest messages of each room out of the queue of an ended session, and moves the
-    /// positions back. So the account keeps no text that the room could remove meanwhile.
+    /// positions back. So the account keeps no text that the room could remove meanwhile, and an
+    /// occupant's messages do not end with its session.
     pub(super) fn return_to_rooms(
         &mut self,
         queue: &mut Vec<UnackedStanza>,
@@ -487,12 +498,21 @@ impl Session {
         let mut first_ids = BTreeMap::new();
         let mut complete = BTreeSet::new();
         let returns = |queued: &mut UnackedStanza| {
-            let Some((room, id)) = self.room_entry(&queued.stanza) else {
+            let Some((room, id, position)) = self.taken_message(&queued.stanza) else {
                 return false;
             };
-            let is_last = first_ids.contains_key(&room)
-                || self.room_record(&room).is_some_and(|it| it.position == id);
-            if complete.contains(&room) || !is_last || !self.needs_redelivery(queued) {
+            let is_inside = |client: &Resource| {
+                let mut rooms = client.directed.iter();
+                rooms.any(|it| it.as_bare_str() == room.as_str())
+            };
+            let is_needed = match queued.stanza.kind {
+                Kind::Message(MessageType::Groupchat) => !self.resources.iter().any(is_inside),
+                _ => self.needs_redelivery(queued),
+            };
+
+            // A client has a later message, so the position must stay behind that one.
+            let is_last = id == position || first_ids.contains_key(&room);
+            if !is_needed || !is_last || complete.contains(&room) {
                 complete.insert(room);
                 return false;
             }
@@ -504,20 +524,40 @@ impl Session {
         queue.reverse();
 
         for (room, id) in first_ids {
-            self.set_position(&room, id - 1, step);
+            self.set_position(&room, id.saturating_sub(1), step);
             self.note_missed(&room, id, step);
         }
     }
 
-    /// The room and the id of a wrapper whose message is in that room's archive.
-    fn room_entry(&self, wrapper: &Stanza) -> Option<(BareJid, u64)> {
-        let facts = Facts::PUBSUB_EVENT | Facts::STANZA_ID;
-        let from = wrapper
-            .from
-            .as_ref()
-            .filter(|_| wrapper.facts.contains(facts));
-        let id = wrapper.id.as_deref()?.parse().ok()?;
-        let room = from?.to_bare();
-        (archive::id_in(wrapper, &self.address) == Some(id)).then_some((room, id))
+    /// The room, the id and the room's position, if the position has passed this wrapper or this
+    /// message to an occupant.
+    fn taken_message(&self, stanza: &Stanza) -> Option<(BareJid, u64, u64)> {
+        let room = stanza.from.as_ref()?.to_bare();
+        let position = self.room_record(&room)?.position;
+        let id = match stanza.kind {
+            // A new occupant's history is older than the position.
+            Kind::Message(MessageType::Groupchat) if !classify(stanza).is_room_history() => {
+                archive::id_in(stanza, &room)?
+            }
+            // An ordinary wrapper has another id in the account's archive.
+            Kind::Message(MessageType::Normal) => archive::id_in(stanza, &self.address)
+                .filter(|id| stanza.id.as_deref() == Some(&id.to_string()))?,
+            _ => return None,
+        };
+        (id <= position).then_some((room, id, position))
     }
+}
+
+/// The subscriptions among the states of an account, for its export.
+pub(crate) fn exported(states: &States) -> Option<Element> {
+    let rooms = states.get::<SubscribedRooms>()?.0.iter();
+    let items = rooms.filter_map(|(room, it)| {
+        Some(
+            it.subscription
+                .as_ref()?
+                .to_element("subscription", Some(room.as_str())),
+        )
+    });
+    let list = el("subscriptions", ns::MUCSUB).children_of(items);
+    Some(list).filter(|it| it.children().next().is_some())
 }

@@ -249,3 +249,29 @@ fn a_domain_returns_suspended_after_a_later_suspension_or_restriction() {
     set_rules(&server, &[("romeo", "refuse")]);
     returns_suspended("the backup lacks 1 of its later rules");
 }
+
+#[test]
+#[ignore = "slow: make test-all"]
+fn a_room_returns_with_the_subscribers_that_it_had_at_its_removal() {
+    let server = Server::start(&[JULIET, NURSE, PARIS]);
+    server.run(&format!("room add {HALL} --owner {JULIET}"));
+    server.run(&format!("room set {HALL} allow_subscription=1"));
+    server.run(&format!(
+        "room subscribe {HALL} {NURSE} Nurse --nodes messages subject"
+    ));
+    server.run(&format!("room subscribe {HALL} {PARIS} Paris"));
+    server.run(&format!("message send {HALL} Early"));
+    server.back_up();
+    server.run(&format!("room unsubscribe {HALL} {PARIS}"));
+    server.run(&format!("room remove {HALL}"));
+
+    server.restore(HALL);
+    let subscribers = server.run(&format!("room subscribers {HALL}"));
+    assert!(
+        subscribers.contains(NURSE) && !subscribers.contains(PARIS),
+        "{subscribers}"
+    );
+    server.run(&format!("message send {HALL} Late"));
+    let heard = server.enter(NURSE).until("Late");
+    assert!(!heard.contains("Early"), "{heard}");
+}

@@ -62,15 +62,25 @@ pub(super) fn close(node: &mut Node) {
 }
 
 impl Rights {
-    /// Replaces a state that is stored in one field.
+    /// Replaces a state. One that is stored in several fields keeps those that the JSON has as
+    /// members.
     pub(super) fn set_state(&mut self, address: &BareJid, name: &str, json: String) {
         let rows = &mut self.state_rows;
-        rows.retain(|row| row.field != name);
-        rows.push(Row {
-            field: name.to_owned(),
-            id: 0,
-            value: json.into_bytes(),
-        });
+        let prefix = format!("{name}\n");
+        if rows.iter().any(|row| row.field.starts_with(&prefix)) {
+            let members: serde_json::Value = serde_json::from_str(&json).unwrap_or_default();
+            rows.retain(|row| {
+                let member = row.field.strip_prefix(&prefix);
+                member.is_none_or(|member| members.get(member).is_some())
+            });
+        } else {
+            rows.retain(|row| row.field != name);
+            rows.push(Row {
+                field: name.to_owned(),
+                id: 0,
+                value: json.into_bytes(),
+            });
+        }
 
         let fields = rows.iter().map(|it| (it.field.clone(), it.value.clone()));
         self.states = decode_states(address, fields.collect()).unwrap_or_default();

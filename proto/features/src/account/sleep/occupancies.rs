@@ -96,6 +96,10 @@ impl Occupancies {
         self.get(&address.to_bare())
     }
 
+    pub(super) fn retain(&mut self, stays: impl Fn(&BareJid) -> bool) {
+        self.0.retain(|room, _| stays(room));
+    }
+
     pub(super) fn rooms(&self) -> impl Iterator<Item = &BareJid> {
         self.0.keys()
     }

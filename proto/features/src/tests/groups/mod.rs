@@ -6,6 +6,7 @@ mod operations;
 mod published_presence;
 mod rooms;
 mod rules;
+mod subscribers;
 
 use jid::BareJid;
 use muster_proto::groups::{self, Group, GroupId, Member, MemberChanges};

@@ -1,0 +1,238 @@
+//! The messages of rooms in the subscriber's own archive, and subscriptions in imports and exports.
+
+use muster_proto::archive::HISTORY;
+use muster_proto::export::Stored;
+use muster_proto::mucsub::{Node, Subscription};
+use muster_proto::room::import::ImportedRoom;
+
+use super::*;
+use crate::account::export::{Receiver, contents};
+
+/// The ids and the texts of one page, and the answer.
+fn page(
+    hall: &mut Hall,
+    client: Client,
+    fields: &[(&str, &str)],
+    set: &str,
+) -> (Vec<(String, String)>, String) {
+    let field = |(name, value): &(&str, &str)| {
+        format!("<field var='{name}'><value>{value}</value></field>")
+    };
+    let fields: String = fields.iter().map(field).collect();
+    let query = format!(
+        "<query xmlns='{}'><x xmlns='jabber:x:data' type='submit'>{fields}</x><set xmlns='{}'>{set}</set></query>",
+        ns::MAM,
+        ns::RSM
+    );
+    hall.world.hears(client);
+    hall.world
+        .says(client, &format!("<iq type='set' id='q'>{query}</iq>"));
+
+    let mut heard = hall.world.hears(client);
+    let answer = String::from_utf8(heard.pop().unwrap().to_xml()).unwrap();
+    let entry = |stanza: &Stanza| {
+        let result = stanza.child("result", ns::MAM).unwrap();
+        let forwarded = result.get_child("forwarded", ns::FORWARD).unwrap();
+        let message =
+            Stanza::from_element(forwarded.get_child("message", ns::CLIENT).unwrap()).unwrap();
+        let text = mucsub::unwrap(&message)
+            .unwrap_or(message)
+            .child_text("body");
+        (
+            result.attr("id").unwrap().to_owned(),
+            text.unwrap_or_default(),
+        )
+    };
+    (heard.iter().map(entry).collect(), answer)
+}
+
+fn found(hall: &mut Hall, client: Client, fields: &[(&str, &str)]) -> Vec<String> {
+    let (entries, _) = page(hall, client, fields, "");
+    entries.into_iter().map(|(_, text)| text).collect()
+}
+
+#[test]
+fn pages_in_both_directions_merge_the_chats_and_all_rooms() {
+    let mut hall = Hall::new();
+    hall.writes("Before");
+    let romeo = hall.subscriber(ROMEO, "messages");
+    let rooms = [
+        HALL,
+        "attic@conference.capulet.lit",
+        "inn@conference.montague.lit",
+    ];
+    for room in &rooms[1..] {
+        let request = subscription("nick='R'", "messages");
+        hall.says(
+            romeo,
+            &format!("<iq to='{room}' type='set' id='s'>{request}</iq>"),
+        );
+    }
+
+    // The first room has most of the messages, so a page must ask it again.
+    let all: Vec<_> = (0..90).map(|it| it.to_string()).collect();
+    for (number, text) in all.iter().enumerate() {
+        let (to, kind) = match number % 30 {
+            7 => ("juliet@capulet.lit", "chat"),
+            8 => (rooms[1], "groupchat"),
+            9 => (rooms[2], "groupchat"),
+            _ => (HALL, "groupchat"),
+        };
+        hall.world.wait(1);
+        hall.says(
+            romeo,
+            &format!("<message to='{to}' type='{kind}'><body>{text}</body></message>"),
+        );
+    }
+
+    for is_backwards in [false, true] {
+        let mut seen: Vec<(String, String)> = vec![];
+        loop {
+            let edge = if is_backwards {
+                seen.first()
+            } else {
+                seen.last()
+            };
+            let id = edge.map_or("", |(id, _)| id);
+            let name = if is_backwards { "before" } else { "after" };
+            let (entries, answer) = page(
+                &mut hall,
+                romeo,
+                &[],
+                &format!("<max>11</max><{name}>{id}</{name}>"),
+            );
+            let is_complete = answer.contains("complete='true'");
+            assert!(entries.len() == 11 || is_complete, "{answer}");
+            let at = if is_backwards { 0 } else { seen.len() };
+            seen.splice(at..at, entries);
+            if is_complete {
+                break;
+            }
+        }
+        assert_eq!(
+            Vec::from_iter(seen.iter().map(|(_, text)| text.clone())),
+            all
+        );
+        assert_eq!(found(&mut hall, romeo, &[("ids", &seen[8].0)]), ["8"]);
+    }
+
+    assert_eq!(
+        found(&mut hall, romeo, &[("with", rooms[1])]),
+        ["8", "38", "68"]
+    );
+    assert_eq!(
+        found(&mut hall, romeo, &[("with", "juliet@capulet.lit")]),
+        ["7", "37", "67"]
+    );
+    assert_has(
+        &page(&mut hall, romeo, &[], "<max>0</max>").1,
+        &["<count>90</count>"],
+    );
+    let ago = |seconds: u64| {
+        muster_proto::datetime::stamp(muster_proto::machine::Timestamp(
+            hall.world.now.0 - seconds * 1_000,
+        ))
+    };
+    let (start, end) = (ago(22), ago(20));
+    assert_eq!(
+        found(&mut hall, romeo, &[("start", &start), ("end", &end)]),
+        ["67", "68", "69"]
+    );
+}
+
+#[test]
+fn messages_of_one_millisecond_have_different_ids() {
+    let mut hall = Hall::new();
+    let romeo = hall.subscriber(ROMEO, "messages");
+    hall.says(
+        hall.juliet,
+        &format!("<message to='{ROMEO}' type='chat'><body>Chat</body></message>"),
+    );
+    hall.writes("Room");
+    hall.says(
+        romeo,
+        "<message to='juliet@capulet.lit' type='chat'><body>Answer</body></message>",
+    );
+
+    assert_eq!(found(&mut hall, romeo, &[]), ["Chat", "Room", "Answer"]);
+    let (entries, _) = page(&mut hall, romeo, &[], "");
+    assert!(
+        entries.is_sorted_by(|one, next| one.0 < next.0),
+        "{entries:?}"
+    );
+}
+
+#[test]
+fn a_banned_user_keeps_the_earlier_messages_but_no_retracted_text() {
+    let mut hall = Hall::new();
+    hall.configure(&[("roomsecret", "rose")]);
+    let romeo = hall.world.enter("romeo@montague.lit/phone");
+    hall.sets(romeo, &subscription("nick='R' password='rose'", "messages"));
+    hall.writes("Kept");
+    hall.writes("Oops");
+    let of_room = format!("<query xmlns='{}'/>", ns::MAM);
+    assert_has(&hall.sets(romeo, &of_room), &["Kept"]);
+
+    hall.affiliate(ROMEO, "outcast");
+    hall.writes("After");
+    hall.sends(
+        hall.juliet,
+        "<retract xmlns='urn:xmpp:message-retract:1' id='Oops'/>",
+    );
+    assert_has(&hall.sets(romeo, &of_room), &["<forbidden"]);
+    assert_eq!(found(&mut hall, romeo, &[]), ["Kept", ""]);
+    let all = hall.says(romeo, &format!("<iq type='set' id='q'>{of_room}</iq>"));
+    assert!(!all.contains("juliet@"), "the room is anonymous: {all}");
+}
+
+#[test]
+fn an_imported_subscription_gets_only_new_messages_and_is_exported() {
+    for shows_older in [false, true] {
+        let mut world = new_world();
+        let juliet = world.enter("juliet@capulet.lit/balcony");
+        world.account(ROMEO);
+        let user = ROMEO.parse().unwrap();
+
+        let mut room = ImportedRoom::new(HALL.parse().unwrap(), "key");
+        let persistent = muster_proto::form::Field::boolean("muc#roomconfig_persistentroom", true);
+        room.configure(
+            [persistent].into_iter(),
+            &world.options.limits,
+            &world.features,
+        );
+        let old = format!("<message from='{HALL}/J' type='groupchat'><body>Old</body></message>");
+        let id = (world.now.0 - 5_000) * 1_000;
+        let mut writes = room.description_writes();
+        writes.extend([
+            room.allow_subscriptions(),
+            HISTORY.append(HALL, id, &crate::testing::stanza(&old)),
+        ]);
+        let subscription = Subscription {
+            nick: "Romeo".into(),
+            nodes: [Node::Messages].into_iter().collect(),
+        };
+        let new = room
+            .subscription_writes(&user, subscription, world.now, shows_older, &world.options)
+            .unwrap();
+        writes.extend(new.of_room.into_iter().chain(new.of_account));
+        world.store.persist(&writes);
+
+        let replies = Stored::queries(&user)
+            .into_iter()
+            .map(|it| world.store.query(&it).unwrap());
+        let stored = Stored::decode(&user, replies.collect()).unwrap();
+        let export = String::from_utf8(contents(stored, Receiver::Server, world.now)).unwrap();
+        assert_has(
+            &export,
+            &[&format!("<subscription jid='{HALL}' nick='Romeo'>")],
+        );
+
+        let mut hall = Hall { world, juliet };
+        hall.joins(juliet, "Juliet");
+        hall.writes("New");
+        let romeo = hall.logs_in(ROMEO);
+        assert_eq!(hall.texts(romeo), ["New"]);
+        let expected = &["Old", "New"][usize::from(!shows_older)..];
+        assert_eq!(found(&mut hall, romeo, &[]), expected);
+    }
+}
