@@ -234,7 +234,7 @@ impl Room {
         let is_temporary = match self.stage() {
             Stage::Absent => return,
             Stage::Locked => true,
-            Stage::Open => !self.is_lasting() && !self.has_subscribers(),
+            Stage::Open => !self.is_lasting() && !self.is_needed_by_subscribers(),
         };
         // The room may become persistent by the change that is being written. `store_then` calls
         // this function again after the write.

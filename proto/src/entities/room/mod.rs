@@ -649,10 +649,14 @@ impl Room {
                 IqType::Set,
                 Some(
                     (ns::MUC_ADMIN | ns::MUC_OWNER | ns::REGISTER, "query")
-                    | (ns::MUCSUB, "unsubscribe"),
+                    | (ns::MUCSUB, "unsubscribe")
+                    | (ns::SUBSCRIBERS, "finished"),
                 ),
             ) if self.writing.is_busy() => {
                 self.defer_request(iq, step);
+            }
+            (IqType::Set, Some((ns::SUBSCRIBERS, "finished"))) => {
+                self.release_subscriber(&iq, &user, step)
             }
             (IqType::Set, Some((ns::MUCSUB, "unsubscribe"))) => self.unsubscribe(&iq, &user, step),
             (IqType::Set, Some((ns::MUC_ADMIN, "query"))) => self.administer(iq, &user, step),

@@ -60,6 +60,9 @@ pub(super) struct Subscriber {
     pub(super) has_voice: bool,
     /// Oldest first. The users of other servers have none, because their servers store for them.
     pub(super) periods: Vec<Period>,
+    /// The subscription has ended, and the account can still lack messages.
+    #[serde(default)]
+    pub(super) is_owed: bool,
     /// The user has subscribed on another server: see `imported_history.rs`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_imported: bool,
@@ -73,6 +76,7 @@ impl Subscriber {
         newest: u64,
         is_local: bool,
     ) -> Self {
+        self.is_owed = subscription.is_none();
         self.subscription = subscription;
         let mut nodes = vec![Node::Messages, Node::Subject];
         nodes.retain(|node| is_local && self.wants(*node));
@@ -115,7 +119,7 @@ impl Subscriber {
     }
 
     /// The last id of a former subscriber.
-    fn end(&self) -> u64 {
+    pub(super) fn end(&self) -> u64 {
         self.periods.last().and_then(|it| it.until).unwrap_or(0)
     }
 
@@ -249,6 +253,12 @@ impl Room {
         self.subscriptions().next().is_some()
     }
 
+    /// Whether a subscriber, or a former one with missed messages, keeps a temporary room alive.
+    pub(super) fn is_needed_by_subscribers(&self) -> bool {
+        self.subscriber_records()
+            .any(|(_, it)| it.subscription.is_some() || it.is_owed)
+    }
+
     /// The number of subscribers with one of these nodes.
     pub(super) fn listener_count(&self, nodes: &[Node]) -> usize {
         self.subscriber_records()
@@ -285,7 +295,8 @@ impl Room {
         }
 
         let is_stored_for_them = self.config.persistent && !self.is_lasting();
-        let is_temporary = !config.persistent && (is_stored_for_them || self.has_subscribers());
+        let is_temporary =
+            !config.persistent && (is_stored_for_them || self.is_needed_by_subscribers());
         settings.set_flag(TEMPORARY, is_temporary);
         config.persistent |= is_temporary;
         Ok(())
@@ -330,6 +341,17 @@ impl Room {
         let writes = self.subscriber_writes(user, record.as_ref(), step.options);
         self.change_state::<Subscribers>(&(user.clone(), record), step);
         writes
+    }
+
+    /// Sets or removes a record and stores it, without a notice to the account.
+    pub(super) fn persist_subscriber(
+        &mut self,
+        user: &BareJid,
+        record: Option<Subscriber>,
+        step: &mut Step<'_, Self>,
+    ) {
+        step.persist(self.subscriber_writes(user, record.as_ref(), step.options));
+        self.change_state::<Subscribers>(&(user.clone(), record), step);
     }
 
     /// Ends the subscriptions of these users, and tells the other subscribers. The caller must
@@ -397,8 +419,7 @@ impl Room {
         };
 
         // A notice would load the account during its removal.
-        self.change_state::<Subscribers>(&(user.clone(), None), step);
-        step.persist(self.subscriber_writes(user, None, step.options));
+        self.persist_subscriber(user, None, step);
         if let Some(nick) = old.nick() {
             self.publish_subscription("unsubscribe", user, nick, step);
         }

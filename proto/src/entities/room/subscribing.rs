@@ -16,7 +16,7 @@ use super::{Room, Stage};
 use crate::entities::machine::{Env, Step};
 use crate::model::accounts::references::is_local;
 use crate::model::authorization::Requester;
-use crate::model::mucsub::{ALLOW_FIELD, Subscription};
+use crate::model::mucsub::{self, ALLOW_FIELD, Subscription};
 use crate::ns;
 use crate::stanza::{Condition, Stanza, StanzaError};
 use crate::store::Write;
@@ -57,7 +57,11 @@ impl Room {
         match checked {
             Ok(request) if self.config.persistent => self.add_subscriber(request, iq, sender, step),
             Ok(_) => self.store_for_subscriber(iq, sender, step),
-            Err(error) => step.refuse(&iq, error),
+            Err(error) => {
+                step.refuse(&iq, error);
+                // The request can have created the room.
+                self.destroy_if_empty(step);
+            }
         }
     }
 
@@ -270,6 +274,29 @@ impl Room {
         let writes = self.end_subscriptions(&[user], step);
         answer_when_stored(writes, iq.result(None), step);
         // The removal of the room must follow those writes.
+        self.destroy_if_empty(step);
+    }
+
+    /// The account of a former subscriber has taken its messages, so a temporary room can end.
+    pub(super) fn release_subscriber(
+        &mut self,
+        iq: &Stanza,
+        user: &BareJid,
+        step: &mut Step<'_, Self>,
+    ) {
+        let position = mucsub::unpack::<u64>(iq, "finished");
+        let record = self
+            .subscriber(user)
+            .filter(|it| it.is_owed && Some(it.end()) <= position);
+        if let Some(old) = record.cloned() {
+            let record = Subscriber {
+                is_owed: false,
+                ..old
+            };
+            self.persist_subscriber(user, Some(record), step);
+        }
+
+        step.route(iq.result(None));
         self.destroy_if_empty(step);
     }
 

@@ -222,6 +222,25 @@ impl Session {
         }
     }
 
+    /// Sends a request whose answer needs no continuation.
+    fn ask_room(&self, room: &BareJid, request: Stanza, step: &mut Step<'_, Self>) {
+        step.route(
+            request
+                .with_from(self.address.clone())
+                .with_to(room.clone()),
+        );
+    }
+
+    /// Tells a room that the account needs none of its messages up to this id.
+    fn release_room(&self, room: &BareJid, id: u64, step: &mut Step<'_, Self>) {
+        let payload = mucsub::pack("finished", &id);
+        self.ask_room(
+            room,
+            Stanza::iq(IqType::Set, "finished", Some(&payload)),
+            step,
+        );
+    }
+
     fn note_progress(&mut self, progress: &Progress, step: &mut Step<'_, Self>) {
         let change = FeatureChange::new::<Behind>(progress);
         self.commit(Change::Feature(change), step);
@@ -267,11 +286,7 @@ impl Session {
             Status::Active { is_chosen, .. } if !self.may_subscribe(room, is_chosen) => {
                 let request = el("unsubscribe", ns::MUCSUB);
                 let request = Stanza::iq(IqType::Set, "unsubscribe", Some(&request));
-                return step.route(
-                    request
-                        .with_from(self.address.clone())
-                        .with_to(room.clone()),
-                );
+                return self.ask_room(room, request, step);
             }
             Status::Active {
                 subscription,
@@ -286,11 +301,17 @@ impl Session {
                     end: None,
                 })
             }
-            Status::Ended { newest } => old.clone().map(|old| SubscribedRoom {
-                subscription: None,
-                end: Some(newest),
-                ..old
-            }),
+            Status::Ended { newest } => {
+                match &old {
+                    Some(old) if old.position < newest => self.note_missed(room, newest, step),
+                    _ => self.release_room(room, newest, step),
+                }
+                old.clone().map(|old| SubscribedRoom {
+                    subscription: None,
+                    end: Some(newest),
+                    ..old
+                })
+            }
             Status::Gone => None,
         };
 
@@ -410,11 +431,7 @@ impl Session {
                 is_delivery: true,
             };
             let request = Stanza::iq(IqType::Get, READ_ID, Some(&mucsub::pack("read", &read)));
-            step.route(
-                request
-                    .with_from(self.address.clone())
-                    .with_to(room.clone()),
-            );
+            self.ask_room(room, request, step);
         }
         self.note_progress(&Progress::Asked(count, step.now.after(READ_TIMEOUT)), step);
     }
@@ -479,6 +496,12 @@ impl Session {
 
         let position = position.max(batch.next.unwrap_or(batch.end));
         self.set_position(room, position, step);
+        if self
+            .room_record(room)
+            .is_some_and(|it| it.ends_by(position))
+        {
+            self.release_room(room, position, step);
+        }
         self.deliver_offline(step);
         batch.next.is_some() || missed > position
     }
@@ -533,7 +556,11 @@ impl Session {
     /// message to an occupant.
     fn taken_message(&self, stanza: &Stanza) -> Option<(BareJid, u64, u64)> {
         let room = stanza.from.as_ref()?.to_bare();
-        let position = self.room_record(&room)?.position;
+        // The room of a former subscription can end at any time.
+        let position = self
+            .room_record(&room)
+            .filter(|it| it.end.is_none())?
+            .position;
         let id = match stanza.kind {
             // A new occupant's history is older than the position.
             Kind::Message(MessageType::Groupchat) if !classify(stanza).is_room_history() => {

@@ -167,6 +167,18 @@ fn a_temporary_room_lives_until_its_last_subscriber_leaves() {
 }
 
 #[test]
+fn a_temporary_room_waits_until_a_banned_subscriber_has_the_earlier_messages() {
+    let mut hall = Hall::new();
+    hall.offline_romeo();
+    hall.writes("Farewell");
+    hall.affiliate(ROMEO, "outcast");
+    hall.leaves(hall.juliet, "Juliet");
+
+    assert_eq!(hall.fetches(ROMEO), ["Farewell"]);
+    assert!(!hall.world.store.has(ROOM.name, HALL));
+}
+
+#[test]
 fn a_subscription_creates_a_missing_room() {
     let mut world = new_world();
     let juliet = world.enter("juliet@capulet.lit/balcony");
