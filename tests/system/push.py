@@ -5,6 +5,7 @@ Usage: push.py MUSTER NODE_MODULES
 import email.utils
 import http.server
 import json
+import math
 import os
 import signal
 import sys
@@ -112,7 +113,7 @@ def offline_for_many_messages(client: Client) -> None:
 
 
 def permanent_errors_and_long_pauses(client: Client) -> None:
-    """The stand-ins report each request for these devices that comes too early, until the end of the run."""
+    """The stand-ins report each request for these devices that comes too early, also in the later cases."""
     mismatch = {'error': {'status': 'PERMISSION_DENIED', 'details': [{'errorCode': 'SENDER_ID_MISMATCH'}]}}
     throttled = 406, {}, {'x-wns-error-description': 'Channel is throttled'}
     for name, suffix, warning, faults in (
@@ -197,6 +198,9 @@ def wrong_settings(client):
 
 
 def templates(client):
+    # New settings permit a new attempt for a rejected token.
+    for it in services:
+        it.pauses = {device: pause for device, pause in it.pauses.items() if pause[0] != math.inf}
     own = {'text': '{{ text }}', 'who': '{{ name }}', 'size': '{{ payload.data.size|default(0)|int }}'}
     change({f'domain.localhost.push.{it.name}.template': json.dumps({'data': own} if it.name == 'fcm' else own) for it in services})
     message = f"<message type='chat' to='{USER}'><body>%s</body><data xmlns='urn:example:app' size='%s'/></message>"
@@ -265,7 +269,7 @@ def main():
         api('POST', DEVICES, {'service': it.name, **it.device()})
     client = Client(entry, 'paris')
     for case in (kinds_of_notifications, many_devices_share_connections_and_tokens, web_push_testing, wrong_settings, outages,
-                 offline_for_many_messages, templates, permanent_errors_and_long_pauses, killed_owner, removed_apps):
+                 offline_for_many_messages, permanent_errors_and_long_pauses, templates, killed_owner, removed_apps):
         print(case.__name__, flush=True)
         case(client)
         assert not any(it.violations for it in services), [it.violations for it in services]
