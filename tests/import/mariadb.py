@@ -47,7 +47,8 @@ class MariaDb:
         subprocess.run([*self.inside, *install], check=True, capture_output=True, cwd=self.directory)
         options = (
             f"--user=root --socket={self.socket} --bind-address=127.0.0.1 --port={self.port} --userstat "
-            f"--ssl-cert={self.directory}/cert.pem --ssl-key={self.directory}/key.pem --innodb-buffer-pool-size=512M "
+            f"--ssl-ca={self.directory}/cert.pem --ssl-cert={self.directory}/cert.pem --ssl-key={self.directory}/key.pem "
+            "--innodb-buffer-pool-size=512M "
             "--innodb-flush-log-at-trx-commit=0 --default-time-zone=+09:00 --net-write-timeout=1"
         )
         command = [*self.inside, "mariadbd", *common, *options.split()]
@@ -176,9 +177,9 @@ def later_runs(server, binary, accounts, sizes):
     schema = (server.root / "usr/share/ejabberd/sql/mysql.sql").read_text()
     keys = ", ".join(f"'{key}'" for key in KEYS)
     server.sql(
-        f"CREATE DATABASE bench; USE bench; {schema}; DROP INDEX i_text ON archive;"
-        "INSERT INTO users (username, password, serverkey, salt, iterationcount) "
-        f"SELECT concat('user', seq), {keys}, 4096 FROM seq_0_to_{accounts - 1}"
+        f"CREATE DATABASE bench; USE bench; {schema}\nDROP INDEX i_text ON archive;"
+        "INSERT INTO users (username, type, password, serverkey, salt, iterationcount) "
+        f"SELECT concat('user', seq), 2, {keys}, 4096 FROM seq_0_to_{accounts - 1}"
     )
     muster = Muster(binary, server.directory / "bench", "bench.example")
 

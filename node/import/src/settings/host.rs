@@ -121,10 +121,20 @@ impl Host {
         Users::Of(&self.name)
     }
 
-    /// The definition of a rule.
+    /// The definition of an access rule.
     pub fn named_rule(&self, name: &str) -> Option<&Yaml> {
-        let mut sections = ["access_rules", "shaper_rules"].into_iter();
-        sections.find_map(|it| self.get(it).find(name))
+        self.get("access_rules").find(name)
+    }
+
+    /// The rates or the limits that a rule of shapers can give to some users. Older files have such
+    /// rules among the access rules.
+    pub fn shaper_results<'a>(&'a self, rule: &'a Yaml, users: Users<'_>) -> Vec<&'a str> {
+        let defined = rule
+            .text()
+            .and_then(|name| self.get("shaper_rules").find(name));
+        let rule = defined.unwrap_or(rule);
+        let results = self.results(rule, users).into_iter().flatten();
+        results.chain(rule.text()).collect()
     }
 
     /// The results and the conditions of a rule, which is a name or a definition.

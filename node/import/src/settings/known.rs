@@ -17,8 +17,8 @@ const OPTIONS: &str = "hosts listen modules acl access_rules shaper shaper_rules
 /// The options of any module that only tune the old server.
 const TUNING: &str = "db_type ram_db_type *cache* queue_type iqdisc";
 
-/// The top-level options for which Muster has another way.
-const OTHER_WAYS: [(&str, &str); 6] = [
+/// The options for which Muster has another way.
+const OTHER_WAYS: [(&str, &str); 14] = [
     ("api_permissions oauth_* commands*", API),
     (
         "acme",
@@ -31,6 +31,32 @@ const OTHER_WAYS: [(&str, &str); 6] = [
     (
         "ca_file *_cafile",
         "See federation.ca for servers, and tls.client_ca for clients.",
+    ),
+    ("mod_disco.server_info", "Set contacts in [[domain]]."),
+    (
+        "mod_ping.* websocket_ping_interval websocket_timeout",
+        "Muster pings a client after limits.idle_seconds_max.",
+    ),
+    ("negotiation_timeout", "See limits.login_seconds_max."),
+    (
+        "mod_muc.max_user_conferences",
+        "See limits.directed_presence_max.",
+    ),
+    (
+        "mod_muc.access_admin",
+        "Muster has no separate administrators of rooms (docs/security.md).",
+    ),
+    (
+        "mod_http_upload_quota.access_*",
+        "Muster has one quota for all accounts: upload.account_bytes_max.",
+    ),
+    (
+        "mod_register.password_strength",
+        "See password_chars_min in [[domain]].",
+    ),
+    (
+        "mod_stream_mgmt.max_ack_queue",
+        "See limits.resume_queue_max.",
     ),
     (
         "cluster_*",
@@ -176,7 +202,9 @@ pub(super) fn list_options<'a>(
     let maps = options.items().into_iter().filter(|it| it.text().is_none());
     for (name, _) in maps.flat_map(Yaml::pairs) {
         if !has(converted, name) && !has(TUNING, name) {
-            out.note(host, format!("{prefix}{}", shown(name)), NO_EQUIVALENT);
+            let subject = format!("{prefix}{}", shown(name));
+            let text = look_up(&OTHER_WAYS, &subject).unwrap_or(NO_EQUIVALENT);
+            out.note(host, subject, text);
         }
     }
 }

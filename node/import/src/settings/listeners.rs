@@ -50,7 +50,7 @@ pub(super) fn convert(out: &mut Conversion<'_>) {
             address: SocketAddr::new(ip, port),
         };
         let table = match module {
-            "ejabberd_c2s" => listener.client(out),
+            "ejabberd_c2s" => Ok(listener.client(out)),
             "ejabberd_s2s_in" => listener.server(out),
             "ejabberd_service" => listener.components(out),
             "ejabberd_http" => listener.http(out),
@@ -77,7 +77,17 @@ pub(super) fn convert(out: &mut Conversion<'_>) {
                 known::list_options(out, global, &format!("{subject} "), options, OPTIONS);
                 table["address"] = listener.address.to_string().into();
                 taken.push(listener.address);
-                out.push("listener", table);
+                if refuses_users(out, options, &table) {
+                    let table = toml::Value::try_from(table).map(|it| it.to_string());
+                    let text = format!(
+                        "It is left out, because an access rule refuses some clients, and Muster has no such rule. \
+                         Disable those accounts or use a firewall, and then add this [[listener]]: {}",
+                        table.unwrap_or_default()
+                    );
+                    out.note(global, subject, text);
+                } else {
+                    out.push("listener", table);
+                }
             }
         }
     }
@@ -88,6 +98,21 @@ pub(super) fn convert(out: &mut Conversion<'_>) {
     if tables.iter().any(|it| it["tls"] != "none") {
         certificate(out);
     }
+}
+
+/// Whether the old listener has refused some clients. WebSocket and BOSH have the access rule of
+/// a client listener.
+fn refuses_users(out: &Conversion<'_>, options: &Yaml, table: &Value) -> bool {
+    let mut listeners = match table["kind"].as_str() {
+        Some("client") => vec![options],
+        Some("http") => out.global.get("listen").items(),
+        _ => Vec::new(),
+    };
+    listeners.retain(|it| it.get("module").text() == Some("ejabberd_c2s"));
+    listeners.iter().any(|listener| {
+        let mut hosts = out.hosts.iter();
+        !hosts.all(|host| host.allows(listener.get("access"), "all", host.users()))
+    })
 }
 
 /// The networks in `trusted_proxies`.
@@ -114,18 +139,7 @@ impl<'a> Listener<'a> {
         out.note(out.global, &self.subject, text);
     }
 
-    fn client(&self, out: &mut Conversion<'a>) -> Result<Value, &'static str> {
-        let access = self.options.get("access");
-        if !out
-            .hosts
-            .iter()
-            .all(|host| host.allows(access, "all", host.users()))
-        {
-            return Err(
-                "It is left out, because its access rule refuses some users, and Muster has no such rule. \
-                        Disable those accounts or use a firewall, and add a listener of the kind \"client\".",
-            );
-        }
+    fn client(&self, out: &mut Conversion<'a>) -> Value {
         if !self.is_on("tls") && !self.is_on("starttls_required") {
             self.note(
                 out,
@@ -146,7 +160,7 @@ impl<'a> Listener<'a> {
             let text = "ejabberd slows down each connection. Muster limits the messages of each account, and at last refuses them.";
             out.note(out.global, "shaper", text);
         }
-        Ok(json!({ "kind": "client", "tls": self.tls_or("starttls") }))
+        json!({ "kind": "client", "tls": self.tls_or("starttls") })
     }
 
     fn server(&self, out: &mut Conversion<'a>) -> Result<Value, &'static str> {

@@ -148,7 +148,7 @@ fn archive<'a>(out: &mut Conversion<'a>, host: &'a Host) {
 
 fn limits(out: &mut Conversion<'_>, host: &Host) {
     let lowest = |rule: &Yaml| {
-        let results = host.results(rule, host.users()).into_iter().flatten();
+        let results = host.shaper_results(rule, host.users()).into_iter();
         results.filter_map(yaml::number).min()
     };
     let named = |name: &str| Yaml::Text(name.into());
@@ -161,11 +161,7 @@ fn limits(out: &mut Conversion<'_>, host: &Host) {
     if let Some(offline) = host.module("mod_offline") {
         let default = named("max_user_offline_messages");
         let rule = offline.find("access_max_user_messages").unwrap_or(&default);
-        out.limit(
-            "limits",
-            "offline_messages_max",
-            rule.number().or_else(|| lowest(rule)),
-        );
+        out.limit("limits", "offline_messages_max", lowest(rule));
     }
     let resumption = host
         .module("mod_stream_mgmt")
@@ -186,11 +182,7 @@ pub(super) fn bytes_per_minute(host: &Host, rule: &Yaml, users: Users<'_>) -> Op
             .or(shaper.number())
             .or(shaper.get("rate").number())
     };
-    let names = host
-        .results(rule, users)
-        .into_iter()
-        .flatten()
-        .chain(rule.text());
+    let names = host.shaper_results(rule, users).into_iter();
     Some(names.filter_map(rate).min()? * 60)
 }
 

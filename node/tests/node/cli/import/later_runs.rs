@@ -257,18 +257,11 @@ fn a_run_that_has_failed_leaves_its_messages_to_the_next() {
 fn the_run_after_a_restore_reads_all_messages() {
     let old = Move::of_ejabberd(&[1]);
     old.import(&[]);
-    let backup = old.server.back_up();
     old.add("ann", &[2]);
-    old.import(&[]);
+    assert_eq!(old.import(&[])["only_new_messages"], true);
 
-    let restore = [
-        "restore",
-        text(&backup),
-        "--only",
-        "ann@montague.lit",
-        "--yes",
-    ];
-    old.server.scene.says(&restore, "");
+    let _node = old.server.start();
+    old.server.remove_and_restore("ann@montague.lit");
     assert_eq!(old.import(&[])["only_new_messages"], false);
     assert_eq!(old.texts("ann"), "1 2");
 }

@@ -169,10 +169,18 @@ fn the_configuration_of_an_app_becomes_settings_and_a_list_of_differences() {
 #[test]
 fn no_setting_is_more_open_than_the_old_server() {
     let client = "listen: [{port: 5222, module: ejabberd_c2s, access: rule}]";
+    let web = "listen: [{port: 5222, module: ejabberd_c2s, access: rule}, \
+               {port: 443, module: ejabberd_http, tls: true, request_handlers: {/ws: ejabberd_http_ws}}]";
     let server = "listen: [{port: 5269, module: ejabberd_s2s_in}]\ns2s_access: rule";
     let rooms = "modules: {mod_muc: {access_create: rule}}";
     let register = |options: &str| format!("modules: {{mod_register: {{{options}}}}}");
     for (old, rule, path, open) in [
+        (
+            web,
+            "{deny: {user: eve}, allow: all}",
+            "/listener/1/kind",
+            json!("http"),
+        ),
         (
             client,
             "{deny: {user: eve}, allow: all}",
@@ -226,6 +234,7 @@ fn no_setting_is_more_open_than_the_old_server() {
         let with = |rule| settings_of(&format!("{old}\naccess_rules: {{rule: {rule}}}")).1;
         assert_eq!(with("[allow]").pointer(path), Some(&open), "{old}");
         assert_ne!(with(rule).pointer(path), Some(&open), "{old} {rule}");
+        assert!(old != web || with(rule).get("listener").is_none());
     }
 
     let (printed, settings) = settings_of(
