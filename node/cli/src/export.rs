@@ -119,7 +119,8 @@ pub(super) fn run(options: &Export) -> Result<(), Failure> {
             block_on(export.write_files(directory))?.map_err(failed)
         })?;
         format!(
-            "{} is complete. For Prosody, copy its files to /var/lib/prosody, and run `prosody-migrator --keep-going --config /var/lib/prosody/{MIGRATOR_FILE}`. \
+            "{} is complete. For Prosody, copy its files to /var/lib/prosody, and run its migrator with {MIGRATOR_FILE}. \
+             Use the commands on the manual's page on backups, because the migrator of Prosody 13.0 otherwise stops at the archives. \
              If Prosody has these accounts, move its archives away first, or it gets each message twice.",
             path.display()
         )
