@@ -17,6 +17,7 @@ mod cancellation;
 mod choice;
 mod contacts;
 mod convert;
+mod differences;
 mod entries;
 mod files;
 mod groups;
@@ -352,6 +353,7 @@ impl Import<'_> {
         self.warn_about_mechanisms();
         self.warn_about_app_servers();
         self.warn_about_choices();
+        self.warn_about_differences();
         self.target.flush().await?;
         resumption.save(coverage).await?;
 

@@ -4,15 +4,17 @@
 use std::collections::BTreeSet;
 
 use jid::{BareJid, Jid};
+use minidom::Element;
 use muster_features::account::import::{self as stored, ImportedNodes};
 use muster_import::Item;
 use muster_proto::accounts::references;
 use muster_proto::ns;
 use muster_proto::options::HostKind;
 use muster_proto::pubsub::import::{Affiliation, ImportedItem, ImportedNode, is_name};
-use muster_proto::pubsub::{Config, PubsubNode};
+use muster_proto::pubsub::{Access, Config, PubsubNode};
 
 use super::accounts::Successor;
+use super::differences::OldServer;
 use super::ledger::{self, Units};
 use super::parts::FullNode;
 use super::report::Kind;
@@ -20,6 +22,41 @@ use super::spool::Profile;
 use super::{Import, Owner, Refusal, Result, convert};
 
 const INVALID_NAME: &str = "Its name is empty, too long, or has control characters.";
+const OPENED_AVATARS: &str = "ejabberd showed the pictures of some users to everybody in their vCards, \
+    and only to contacts in their avatar nodes. Their avatar nodes are now public too.";
+
+/// Makes the avatar nodes public if they have only the picture of the vCard, and returns whether
+/// that has changed them.
+///
+/// ejabberd shows a vCard to everybody, and copies its picture into nodes for contacts. Muster has
+/// only the nodes, so strangers and the occupants of rooms would lose the picture.
+fn open_avatar(card: &Element, nodes: &mut ImportedNodes) -> bool {
+    let base64 = |element: &Element| String::from_iter(element.text().split_ascii_whitespace());
+    let photo = card.get_child("PHOTO", ns::VCARD);
+    let picture = photo.and_then(|photo| photo.get_child("BINVAL", ns::VCARD));
+    let (Some(picture), Some(data)) = (picture.map(base64), nodes.get(ns::AVATAR_DATA)) else {
+        return false;
+    };
+    let is_public = |item: &ImportedItem| {
+        item.payload
+            .as_ref()
+            .is_some_and(|it| base64(it) == picture)
+    };
+    if data.items.is_empty() || !data.items.iter().all(is_public) {
+        return false;
+    }
+
+    let mut has_changed = false;
+    for name in [ns::AVATAR_DATA, ns::AVATAR_METADATA] {
+        if let Some(node) = nodes.get_mut(name)
+            && node.config.access == Access::Presence
+        {
+            node.config.access = Access::Open;
+            has_changed = true;
+        }
+    }
+    has_changed
+}
 
 impl Import<'_> {
     /// Imports all nodes of an account, or one node of a service.
@@ -70,6 +107,11 @@ impl Import<'_> {
             card.map_err(|reason| self.report.lost(Kind::Profile, account, reason))
                 .ok()
         });
+        if self.old_server() == Some(OldServer::Ejabberd)
+            && card.as_ref().is_some_and(|it| open_avatar(it, &mut nodes))
+        {
+            self.report.warn(OPENED_AVATARS.into());
+        }
         units.add(
             Kind::Profile,
             "",

@@ -138,6 +138,47 @@ fn a_contact_sees_when_an_imported_user_was_last_online() {
     assert!(ann.until("</query>").ends_with(">asleep"));
 }
 
+/// The rows of a user's vCard and of avatar nodes for contacts, each with its picture in base64.
+fn avatar(user: &str, node: u32, in_vcard: &str, in_node: &str) -> String {
+    let (jid, other) = (format!("{user}@{DOMAIN}"), node + 1);
+    let time = "001798:182230:860044";
+    format!(
+        "INSERT INTO vcard (username, server_host, vcard) VALUES \
+         ('{user}', '{DOMAIN}', '<vCard xmlns=\"vcard-temp\"><PHOTO><BINVAL>{in_vcard}</BINVAL></PHOTO></vCard>');
+         INSERT INTO pubsub_node (host, node, parent, plugin, nodeid) VALUES \
+         ('{jid}', 'urn:xmpp:avatar:data', '', 'pep', {node}), ('{jid}', 'urn:xmpp:avatar:metadata', '', 'pep', {other});
+         INSERT INTO pubsub_node_option (nodeid, name, val) VALUES \
+         ({node}, 'access_model', 'presence'), ({other}, 'access_model', 'presence');
+         INSERT INTO pubsub_item (nodeid, itemid, publisher, creation, modification, payload) VALUES \
+         ({node}, 'a', '{jid}', '{time}', '{time}', '<data xmlns=\"urn:xmpp:avatar:data\">{in_node}</data>'), \
+         ({other}, 'a', '{jid}', '{time}', '{time}', '<metadata xmlns=\"urn:xmpp:avatar:metadata\"><info id=\"a\"/></metadata>');\n"
+    )
+}
+
+#[test]
+fn a_stranger_sees_only_the_avatar_that_ejabberd_showed_in_the_vcard() {
+    let server = Server::of_customer();
+    let rows = avatar("ann", 1, "cm9zZQ==", "cm9zZQ==") + &avatar("bob", 3, "cm9zZQ==", "bWFzaw==");
+    let report = server.import_dump(&rows);
+    assert!(
+        report.contains("now public too") && report.contains("differences from ejabberd"),
+        "{report}"
+    );
+
+    let _node = server.start();
+    let vcard = |reader: &str, owner: &str| {
+        let mut client = server.user(reader);
+        client.say(&format!(
+            "<iq type='get' id='card' to='{owner}@{DOMAIN}'><vCard xmlns='vcard-temp'/></iq>"
+        ));
+        client.until("id='card'");
+        client.until("</iq>")
+    };
+
+    assert!(vcard("bob", "ann").contains("cm9zZQ=="));
+    assert!(!vcard("ann", "bob").contains("bWFzaw=="));
+}
+
 #[test]
 fn a_run_that_finds_no_account_writes_nothing() {
     let server = Server::of_customer();
