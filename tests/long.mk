@@ -184,9 +184,32 @@ long-import: needs-postgres $(if $(MUSTER),,quick) ## Import six data sets of Pr
 	tests/interop/run /dev/null none
 	$(MIGRATION)
 
+<<<<<<< HEAD
 .PHONY: long-import-mariadb
 long-import-mariadb: $(if $(MUSTER),,build) needs-peers ## Import from MariaDB; with MESSAGES=10000000, of which 1,000 are new, the last run takes under a minute
 	$(SUDO) env DEBIAN_MIRROR=$(DEBIAN_MIRROR) python3 -B tests/import/mariadb.py $(or $(MUSTER),$(RELEASE)) $(TOOLS)/peers --messages 100000 $(or $(MESSAGES),10000000)
+=======
+# The first call creates the root with the peers.
+.PHONY: import-peers
+import-peers: needs-peers $(if $(MUSTER),,quick)
+	@tests/require python
+	$(call need,command -v ip && command -v openssl,iproute2 openssl)
+	$(SUDO) env DEBIAN_MIRROR=$(DEBIAN_MIRROR) tests/bench/with-peers $(TOOLS)/peers -- true
+
+.PHONY: long-import-actions
+long-import-actions: import-peers ## Users act alike on Prosody or ejabberd and on Muster after the import, and go back; as root; SOURCES="prosody ejabberd mariadb"
+	$(SUDO) env PATH="$$PATH:/usr/sbin" python3 -B tests/import/comparison.py $(or $(MUSTER),$(QUICK)) $(TOOLS)/peers $(SOURCES)
+
+# ngx-chat needs Angular 10, and works with the present xmpp.js.
+NGX_CHAT := @pazznetwork/ngx-chat@0.10.6 @angular/cdk@10.2.7 rxjs@6.6.7 @xmpp/client@0.14.0 ws@8.23.4 \
+  $(patsubst %,@angular/%@10.2.5,animations common core forms platform-browser router)
+
+.PHONY: long-from-ejabberd
+long-from-ejabberd: import-peers ## Follow docs/from-ejabberd.md, and run its table of commands and the library ngx-chat against both servers; as root
+	@tests/require node
+	npm --prefix $(TOOLS)/ngx-chat install --loglevel=error --no-audit --no-fund --ignore-scripts --legacy-peer-deps $(NGX_CHAT)
+	$(SUDO) env PATH="$$PATH:/usr/sbin" python3 -B tests/import/guide.py $(or $(MUSTER),$(QUICK)) $(TOOLS)/peers $(TOOLS)/ngx-chat/node_modules
+>>>>>>> ef1c9ca86 (wip)
 
 .PHONY: long-import-load
 long-import-load: $(if $(MUSTER),,build) needs-postgres ## Import ACCOUNTS=10000 into three nodes while users chat and a node is killed; shows the rate, the memory and the p95

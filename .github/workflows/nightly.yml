@@ -65,11 +65,13 @@ jobs:
           - deployment
           - directory-faults
           - export
+          - from-ejabberd
           - fuzz-import
           - gajim
           - gajim-directory
           - impaired STORE=postgres
           - import
+          - import-actions
           - import-load
           - keycloak
           - large-room

@@ -34,6 +34,7 @@ const PAGES: &[Page] = pages![
 
     Deploy "install" "One server" "docs/install.md",
     Deploy "import" "Import from another server" "docs/import.md",
+    Deploy "from-ejabberd" "Move from ejabberd" "docs/from-ejabberd.md",
     Deploy "cluster" "Several machines" "docs/cluster.md",
     Deploy "sites" "Several offices" "docs/sites.md",
     Deploy "containers" "Containers" "docs/containers.md",

@@ -263,7 +263,7 @@ class Stream:
         self.send(f'<handshake>{hashlib.sha1((stream_id + secret).encode()).hexdigest()}</handshake>')
         self.expect('<handshake')
 
-    def log_in(self, name, domain, password, certificate=None):
+    def log_in(self, name, domain, password, certificate=None, resource=None):
         """Logs in with PLAIN and binds a resource. With the file of a trusted certificate, it starts TLS first."""
         header = f"<stream:stream xmlns='jabber:client' xmlns:stream='http://etherx.jabber.org/streams' to='{domain}' version='1.0'>"
         if certificate:
@@ -276,7 +276,8 @@ class Stream:
         if '<success' not in answer:
             raise RuntimeError(f'the login has failed: {answer}')
         self.exchange(header, '</stream:features>')
-        self.exchange("<iq type='set' id='b'><bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'/></iq>", '</jid>.*?</iq>')
+        wish = f'<resource>{resource}</resource>' if resource else ''
+        self.exchange(f"<iq type='set' id='b'><bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'>{wish}</bind></iq>", '</jid>.*?</iq>')
 
 
 class Client(Stream):
