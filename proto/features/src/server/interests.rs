@@ -11,12 +11,12 @@ use std::collections::BTreeMap;
 use jid::{BareJid, Jid};
 use muster_proto::hooks::{Cx, Event, Filter, HookPoint, Hooks, Responder, State, Verdict};
 use muster_proto::machine::SessionId;
-use muster_proto::ns;
 use muster_proto::pubsub::caps::Caps;
 use muster_proto::pubsub::{SendLast, last, notify, remote};
 use muster_proto::session::{ProbeScope, Resource, Session};
 use muster_proto::stanza::{Facts, IqType, Kind, PresenceType, Stanza};
 use muster_proto::store::catalogue::Damaged;
+use muster_proto::{mucsub, ns};
 use serde::{Deserialize, Serialize};
 
 /// Capabilities that are cached for one account.
@@ -417,6 +417,11 @@ fn on_subscription_approved(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict
 
 /// The node of [`filtered_node`]. The usual event of a local contact is not parsed.
 fn filtered_name<'a>(cx: &Cx<'_, '_>, stanza: &'a Stanza) -> Option<Cow<'a, str>> {
+    // The user has subscribed to the events of a room.
+    if mucsub::sending_room(stanza, cx.step.options).is_some() {
+        return None;
+    }
+
     let is_local = stanza
         .from
         .as_ref()
