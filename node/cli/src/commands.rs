@@ -321,7 +321,7 @@ pub(super) static COMMANDS: std::sync::LazyLock<Vec<Definition>> = commands! {
     "room subscribers ROOM" ["hall@conference.example.org"] call: "GET /rooms/{room}/subscribers", list: "subscribers",
         columns: "jid nick nodes";
     /// Subscribe a user, who then writes and gets the room's messages without joining it
-    "room subscribe ROOM JID NICK" ["hall@conference.example.org romeo@example.org Romeo --nodes messages subject"]
+    "room subscribe ROOM JID NICK" ["hall@conference.example.org romeo@example.org Romeo --nodes messages --nodes subject"]
         call: "POST /rooms/{room}/subscribers", done: "{jid} is subscribed to {room}";
     /// End the subscription of a user
     "room unsubscribe ROOM CONTACT" ["hall@conference.example.org romeo@example.org"]

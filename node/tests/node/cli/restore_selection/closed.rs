@@ -257,7 +257,7 @@ fn a_room_returns_with_the_subscribers_that_it_had_at_its_removal() {
     server.run(&format!("room add {HALL} --owner {JULIET}"));
     server.run(&format!("room set {HALL} allow_subscription=1"));
     server.run(&format!(
-        "room subscribe {HALL} {NURSE} Nurse --nodes messages subject"
+        "room subscribe {HALL} {NURSE} Nurse --nodes messages --nodes subject"
     ));
     server.run(&format!("room subscribe {HALL} {PARIS} Paris"));
     server.run(&format!("message send {HALL} Early"));

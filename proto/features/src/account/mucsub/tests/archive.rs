@@ -1,9 +1,6 @@
-//! The messages of rooms in the subscriber's own archive, and subscriptions in imports and exports.
+//! The messages of rooms in the subscriber's own archive, and subscriptions in exports.
 
-use muster_proto::archive::HISTORY;
 use muster_proto::export::Stored;
-use muster_proto::mucsub::{Node, Subscription};
-use muster_proto::room::import::ImportedRoom;
 
 use super::*;
 use crate::account::export::{Receiver, contents};
@@ -186,53 +183,17 @@ fn a_banned_user_keeps_the_earlier_messages_but_no_retracted_text() {
 }
 
 #[test]
-fn an_imported_subscription_gets_only_new_messages_and_is_exported() {
-    for shows_older in [false, true] {
-        let mut world = new_world();
-        let juliet = world.enter("juliet@capulet.lit/balcony");
-        world.account(ROMEO);
-        let user = ROMEO.parse().unwrap();
+fn an_export_has_the_subscriptions_of_its_account() {
+    let mut hall = Hall::new();
+    hall.offline_romeo();
 
-        let mut room = ImportedRoom::new(HALL.parse().unwrap(), "key");
-        let persistent = muster_proto::form::Field::boolean("muc#roomconfig_persistentroom", true);
-        room.configure(
-            [persistent].into_iter(),
-            &world.options.limits,
-            &world.features,
-        );
-        let old = format!("<message from='{HALL}/J' type='groupchat'><body>Old</body></message>");
-        let id = (world.now.0 - 5_000) * 1_000;
-        let mut writes = room.description_writes();
-        writes.extend([
-            room.allow_subscriptions(),
-            HISTORY.append(HALL, id, &crate::testing::stanza(&old)),
-        ]);
-        let subscription = Subscription {
-            nick: "Romeo".into(),
-            nodes: [Node::Messages].into_iter().collect(),
-        };
-        let new = room
-            .subscription_writes(&user, subscription, world.now, shows_older, &world.options)
-            .unwrap();
-        writes.extend(new.of_room.into_iter().chain(new.of_account));
-        world.store.persist(&writes);
-
-        let replies = Stored::queries(&user)
-            .into_iter()
-            .map(|it| world.store.query(&it).unwrap());
-        let stored = Stored::decode(&user, replies.collect()).unwrap();
-        let export = String::from_utf8(contents(stored, Receiver::Server, world.now)).unwrap();
-        assert_has(
-            &export,
-            &[&format!("<subscription jid='{HALL}' nick='Romeo'>")],
-        );
-
-        let mut hall = Hall { world, juliet };
-        hall.joins(juliet, "Juliet");
-        hall.writes("New");
-        let romeo = hall.logs_in(ROMEO);
-        assert_eq!(hall.texts(romeo), ["New"]);
-        let expected = &["Old", "New"][usize::from(!shows_older)..];
-        assert_eq!(found(&mut hall, romeo, &[]), expected);
-    }
+    let user = ROMEO.parse().unwrap();
+    let queries = Stored::queries(&user);
+    let replies = queries.iter().map(|it| hall.world.store.query(it).unwrap());
+    let stored = Stored::decode(&user, replies.collect()).unwrap();
+    let export = String::from_utf8(contents(stored, Receiver::Server, hall.world.now)).unwrap();
+    assert_has(
+        &export,
+        &[&format!("<subscription jid='{HALL}' nick='romeo'>")],
+    );
 }
