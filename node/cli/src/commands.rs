@@ -201,7 +201,7 @@ pub(super) static COMMANDS: std::sync::LazyLock<Vec<Definition>> = commands! {
     /// Show the presence of up to 1,000 accounts
     "user presence ACCOUNTS" ["juliet@example.org romeo@example.org"] call: "POST /presence/query";
     /// Publish a presence for a user until an expiry, or renew it
-    "user set-presence JID" ["juliet@example.org --show dnd --status 'On the phone' --seconds 600"]
+    "user set-presence JID" ["juliet@example.org --show dnd --status 'On the phone' --seconds 600", "juliet@example.org --priority -5"]
         call: "PUT /accounts/{jid}/presence", done: "{jid}: the presence is published";
     /// End the published presence of a user
     "user end-presence JID" ["juliet@example.org"]

@@ -144,6 +144,11 @@ impl Field {
                 .value_name("true|false")
                 .num_args(0..=1)
                 .default_missing_value("true")
+        } else if schema.is("integer") && schema.keyword("minimum").is_null() {
+            argument
+                .value_name("NUMBER")
+                .allow_negative_numbers(true)
+                .value_parser(clap::value_parser!(i64).map(Value::from))
         } else if schema.is("integer") {
             argument
                 .value_name("NUMBER")

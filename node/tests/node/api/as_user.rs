@@ -147,7 +147,7 @@ fn a_query_loads_no_offline_account_and_hides_other_tenants() {
 }
 
 #[test]
-fn a_request_returns_its_answer_and_is_audited_without_its_payload() {
+fn a_request_returns_its_result_or_its_error_or_times_out() {
     let api = start("");
     let private = |xml: &str| format!("<query xmlns='jabber:iq:private'>{xml}</query>");
     let note = private("<a xmlns='urn:a'>dagger</a>");
@@ -167,13 +167,6 @@ fn a_request_returns_its_answer_and_is_audited_without_its_payload() {
     let request = format!("POST /accounts/{JULIET}/requests {ping}");
     api.is_refused(&request, 504, "has not answered within 1 s");
     next_ping(&mut romeo, JULIET);
-
-    let log = eventually(|| {
-        let log = api.does("GET", "/audit", "/audit", Value::Null).to_string();
-        let has_line = log.contains(&format!("set jabber:iq:private to {JULIET}"));
-        has_line.then(|| log.clone()).ok_or(log)
-    });
-    assert!(!log.contains("dagger"));
 }
 
 #[test]
@@ -330,7 +323,7 @@ fn a_published_presence_survives_its_node_and_then_expires() {
 }
 
 #[test]
-fn the_answer_to_a_request_survives_the_node_of_its_account() {
+fn the_answer_to_a_request_survives_the_node_of_its_account_and_the_request_is_audited() {
     let cluster = Cluster::new();
     let ([first, second, mut victim], mut receiver, account) = three_nodes(&cluster);
     let path = format!("/accounts/{account}/requests");
@@ -352,4 +345,11 @@ fn the_answer_to_a_request_survives_the_node_of_its_account() {
     first.call("POST", "/messages", &marker.to_string());
     let before = receiver.until("The end");
     assert!(!before.contains(PING), "{before}");
+
+    let log = eventually(|| {
+        let log = first.call("GET", "/audit", "").to_string();
+        let has_line = log.contains("get urn:xmpp:ping to user0@capulet.lit/phone");
+        has_line.then(|| log.clone()).ok_or(log)
+    });
+    assert!(!log.contains("<ping"), "{log}");
 }
