@@ -28,11 +28,16 @@ pub(super) struct Server {
 impl Server {
     /// Starts a node of the cluster, and waits until it is ready.
     pub(super) fn start(cluster: &Cluster, number: usize) -> Self {
+        Self::start_with(cluster, number, "")
+    }
+
+    /// The same with further sections in its configuration.
+    pub(super) fn start_with(cluster: &Cluster, number: usize, more: &str) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("muster.toml");
         let log = directory.path().join("log");
         let http = free_address();
-        let (sections, environment) = cluster.settings(number, "");
+        let (sections, environment) = cluster.settings(number, more);
         let text = format!(
             "[node]\ndata = 'data'\n[[listener]]\nkind = 'http'\naddress = '{http}'\n{sections}"
         );

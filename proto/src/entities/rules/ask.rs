@@ -95,9 +95,12 @@ impl Question {
         };
 
         let topics = topics(&stanza);
-        if !matches!(topics, [Topic::Message | Topic::Subscription])
-            && is_for_other_entity(&stanza, env.options)
-        {
+        let is_for_receiver = !matches!(topics, [Topic::Message | Topic::Subscription])
+            && is_for_other_entity(&stanza, env.options);
+        // A filter must not answer for a suspended domain.
+        let is_refused =
+            stanza.is_request() && env.options.refusal_while_inactive(&stanza).is_some();
+        if is_for_receiver || is_refused {
             return None;
         }
         Self::first(&of_outgoing(session, &stanza, env), &stanza, topics, asked)

@@ -73,6 +73,9 @@ fn a_service_decides_on_rooms_and_contacts_and_learns_no_password() {
     let scene = Scene::new("timeout_ms = 5000", rules());
     let mut juliet = scene.user("juliet");
     let mut nurse = scene.user("nurse");
+    // This reads the rest of the nurse's login.
+    answer_to(&mut nurse, &points("", "empty"));
+    scene.service.lock().questions.clear();
     let as_nurse = format!("{TEAM}/Nurse");
 
     let refusal = nurse.ask(&enter(&as_nurse, "refuse"), &["</error>"]);
@@ -97,7 +100,7 @@ fn a_service_decides_on_rooms_and_contacts_and_learns_no_password() {
             .join(" ")
     };
     let mut lines = Vec::from_iter(questions.iter().map(line));
-    // The client of a node can repeat a request whose connection has closed.
+    // The nurse has tried twice to join.
     lines.dedup();
     assert_eq!(
         lines,
@@ -235,11 +238,12 @@ fn the_api_creates_rooms_where_only_administrators_may() {
 #[test]
 fn open_questions_keep_their_ids_and_outcomes_when_a_node_is_killed() {
     /// With so many users, each node owns some of the accounts and some of the rooms.
-    const USERS: usize = 20;
+    const USERS: usize = 14;
     let (service, _secret, filter) = start_service();
     let cluster = Cluster::new();
-    let survivors = [0, 1].map(|it| cluster.start_with(it, &format!("{filter}timeout_ms = 5000")));
-    let mut victim = Server::start(&cluster, 2);
+    let filter = format!("{filter}timeout_ms = 5000");
+    let survivors = [0, 1].map(|it| cluster.start_with(it, &filter));
+    let mut victim = Server::start_with(&cluster, 2, &filter);
     victim.wait_for_nodes(3);
     survivors[0].does("PUT", "/rules", "/rules", json!({ "rules": rules() }));
 

@@ -1,5 +1,6 @@
 //! The rules for joins, new rooms, contact requests and other requests, and their questions.
 
+use muster_proto::domains::DomainState;
 use muster_proto::ns::{CONVERSATIONS, DISCO_INFO, DISCO_ITEMS, MUCSUB, REGISTER};
 use muster_proto::options::RoomCreators;
 use muster_proto::rules::ask::{FilterAnswer, Question};
@@ -415,7 +416,7 @@ fn an_answer_suits_only_a_request_and_a_change_only_a_message() {
 }
 
 #[test]
-fn no_filter_answers_for_a_missing_room_or_against_a_ban_or_a_block() {
+fn no_filter_answers_for_a_missing_room_or_against_a_ban_a_block_or_a_suspension() {
     let (mut world, [ann, _, cat]) = served(&asking(&format!("namespace = ['{POINTS}']")));
     let points = get(HALL, POINTS);
     assert_has(&answer(&mut world, cat, &points), &["item-not-found"]);
@@ -431,6 +432,11 @@ fn no_filter_answers_for_a_missing_room_or_against_a_ban_or_a_block() {
 
     world.says(ann, &block("cat@capulet.lit"));
     let points = get("ann@capulet.lit", POINTS);
+    assert_has(&answer(&mut world, cat, &points), &["service-unavailable"]);
+
+    let domains = &world.options.domains;
+    domains.update("montague.lit", |it| it.state = DomainState::Suspended);
+    let points = get("montague.lit", POINTS);
     assert_has(&answer(&mut world, cat, &points), &["service-unavailable"]);
     assert_eq!(asked(&mut world), [""; 0]);
 }
