@@ -53,6 +53,20 @@ pub(super) fn domain(text: &str) -> Option<String> {
     text.split('.').all(is_label).then(|| text.to_lowercase())
 }
 
+/// Adds the rules of the older option `access`, whose entries have the list before the result.
+fn with_older_rules(mut options: Options) -> Options {
+    let older = options.0.remove("access").unwrap_or(Yaml::Null);
+    for (name, rule) in older.pairs() {
+        let swapped = |(list, result): (&str, &Yaml)| {
+            let result = result.text().unwrap_or("deny");
+            (result.to_owned(), Yaml::Text(list.to_owned()))
+        };
+        let rule = Yaml::Map(rule.pairs().into_iter().map(swapped).collect());
+        options.append("access_rules", Yaml::Map(vec![(name.to_owned(), rule)]));
+    }
+    options
+}
+
 impl Host {
     /// The global options, and the hosts with their `host_config` and `append_host_config`.
     ///
@@ -95,13 +109,13 @@ impl Host {
             own.expand("define_keyword", Some(&name), served.len())?;
             hosts.push(Self {
                 name,
-                options: own,
+                options: with_older_rules(own),
                 served: served.clone(),
             });
         }
         let global = Self {
             name: String::new(),
-            options: global,
+            options: with_older_rules(global),
             served,
         };
         Ok((global, hosts))

@@ -18,7 +18,7 @@ const OPTIONS: &str = "hosts listen modules acl access_rules shaper shaper_rules
 const TUNING: &str = "db_type ram_db_type *cache* queue_type iqdisc";
 
 /// The options for which Muster has another way.
-const OTHER_WAYS: [(&str, &str); 14] = [
+const OTHER_WAYS: [(&str, &str); 13] = [
     ("api_permissions oauth_* commands*", API),
     (
         "acme",
@@ -61,10 +61,6 @@ const OTHER_WAYS: [(&str, &str); 14] = [
     (
         "cluster_*",
         "Nodes join with `muster join` (docs/cluster.md).",
-    ),
-    (
-        "access",
-        "This older form of access rules is not read, so each of its rules counts as refusing everybody.",
     ),
 ];
 

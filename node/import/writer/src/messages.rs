@@ -68,6 +68,11 @@ struct Archive {
     retractions: Vec<Retraction>,
 }
 
+/// Whether the read has left out the messages of earlier runs.
+pub(super) fn is_excerpt(message: &Archived) -> bool {
+    message.origin.is_some_and(|row| row.is_excerpt)
+}
+
 /// The id of a new entry. It keeps the order of the source, and is close to the time.
 fn next_id(message: &Archived, previous: u64, imported_last: u64, now: u64) -> u64 {
     // A time in the future would move all later messages there.
@@ -76,10 +81,11 @@ fn next_id(message: &Archived, previous: u64, imported_last: u64, now: u64) -> u
         .filter(|time| *time < now + DAY)
         .unwrap_or(0);
     // An excerpt does not show which earlier ids are free, so its messages follow all others.
-    let is_excerpt = message.origin.is_some_and(|row| row.is_excerpt);
-    let base = time
-        .max(previous)
-        .max(if is_excerpt { imported_last } else { 0 });
+    let base = time.max(previous).max(if is_excerpt(message) {
+        imported_last
+    } else {
+        0
+    });
     match (base / STEP + 1) * STEP {
         _ if time > previous && message.id.parse() == Ok(time) => time,
         regular if regular > imported_last => regular,
@@ -293,6 +299,10 @@ impl Archive {
                     (id, Outcome::Changed)
                 }
                 Some((id, _)) => (id, Outcome::Unchanged),
+                None if is_excerpt(message) => (
+                    next_id(message, self.previous, imported_last.max(self.highest), now),
+                    Outcome::New,
+                ),
                 None => (
                     next_id(message, self.previous, imported_last, now),
                     Outcome::New,

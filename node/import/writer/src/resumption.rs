@@ -16,6 +16,7 @@ use muster_proto::store::CLUSTER;
 
 use super::jobs::{CHECKPOINTS, StoredCheckpoints};
 use super::ledger::{IMPORTS, Listing};
+use super::messages::is_excerpt;
 use super::parts::Part;
 use super::{Import, Result};
 
@@ -75,7 +76,7 @@ impl<'a> Resumption<'a> {
         self.read_marks().await?;
         parts.retain_mut(|part| match part {
             Part::Archive(messages) if self.lacks_messages(&messages[0].owner) => {
-                messages.retain(|it| !it.origin.is_some_and(|row| row.is_excerpt));
+                messages.retain(|it| !is_excerpt(it));
                 !messages.is_empty()
             }
             _ => true,

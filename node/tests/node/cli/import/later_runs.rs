@@ -302,7 +302,13 @@ fn prosody_keeps_the_order_of_one_second_and_its_other_lists() {
         assert_eq!(old.reads(&[]), [1, 0]);
         assert_eq!(waiting(), 1);
     }
-    assert_eq!(old.texts("ann"), "2 3 4 5");
+    // A known message between two new ones does not give both the same place.
+    for id in [6, 7, 8] {
+        old.append(id, "archive", &message(id));
+    }
+    old.sql("UPDATE prosodyarchive SET key = 'k2' WHERE sort_id = 7");
+    assert_eq!(old.reads(&[]), [2, 1]);
+    assert_eq!(old.texts("ann"), "2 3 4 5 6 8");
 
     old.sql("DELETE FROM prosodyarchive WHERE store = 'offline'");
     old.import(&[]);

@@ -256,6 +256,16 @@ fn no_setting_is_more_open_than_the_old_server() {
 }
 
 #[test]
+fn the_older_form_of_access_rules_applies() {
+    let (_, settings) = settings_of(
+        "acl: {admin: {user: [ann: a.example]}, boss: {user: [bob: a.example]}}\n\
+         access: {configure: {admin: deny, boss: allow}, max_user_sessions: {all: 3}}",
+    );
+    assert_eq!(settings["admin"]["admins"], json!(["bob@a.example"]));
+    assert_eq!(settings["limits"]["resources_max"], 3);
+}
+
+#[test]
 fn a_file_from_windows_gives_the_same_settings() {
     let scene = Scene::new("");
     scene.file("modules.yml", &MODULES.replace('\n', "\r\n"));
