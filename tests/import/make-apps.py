@@ -14,6 +14,9 @@ import time
 from pathlib import Path
 
 HERE = Path(__file__).resolve().parent
+sys.path.insert(0, str(HERE.parent / "kit"))
+from kit import free_port
+
 DOMAIN, PASSWORD = "montague.lit", "wherefore-1"
 HALL, GARDEN = f"hall@conference.{DOMAIN}", f"garden@conference.{DOMAIN}"
 USERS = ("ann", "bob", "cyd")
@@ -76,11 +79,6 @@ GIVE_HATS = """module:hook("muc-set-affiliation", function(event)
   event.room:save(true)
 end)
 """
-
-
-def free_port():
-    with socket.create_server(("127.0.0.1", 0)) as server:
-        return server.getsockname()[1]
 
 
 class Client:

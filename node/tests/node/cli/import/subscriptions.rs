@@ -241,3 +241,19 @@ fn a_room_without_subscribers_keeps_its_option_and_a_deleted_room_leaves_no_reco
     bob.request(&format!("to='yard@conference.{DOMAIN}'"), &request);
     wait_until(|| subscriptions(&mut bob).contains("yard@"));
 }
+
+#[test]
+fn a_subscriber_without_other_data_gets_an_account_if_tokens_log_users_in() {
+    let secret = "mandrake".repeat(4);
+    let domain = format!("[[domain]]\nname = '{DOMAIN}'\naccounts.jwt.secret = '{secret}'\n");
+    let server = Server::new(Scene::new(&domain));
+    let cyd = format!("cyd@{DOMAIN}");
+
+    for _ in 0..2 {
+        server.import_dump(&hall("{persistent,true}", &[("cyd", "Cyd")]));
+
+        assert!(!server.read(CREDENTIALS.get(&cyd)).unwrap().disabled);
+        let field = format!("subscribed-rooms\n{HALL}");
+        assert!(server.read(FEATURES.contains(&cyd, field.as_str())));
+    }
+}
