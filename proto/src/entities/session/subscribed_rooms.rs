@@ -40,10 +40,10 @@ const ROOMS_MAX: usize = 10_000;
 const READS_MAX: usize = 16;
 /// The number of messages that an account asks for at a time.
 const READ_MESSAGES: usize = 100;
-/// A read without an answer is repeated after this time. A second answer has no effect.
+/// A read without an answer is repeated after this time. No answer repeats a message.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
-/// The id of those requests.
-const READ_ID: &str = "missed-messages";
+/// The id of those requests, before their number.
+const READ_ID: &str = "missed-messages-";
 
 /// One room of an account.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -102,10 +102,17 @@ impl State for SubscribedRooms {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Behind {
     waiting: VecDeque<BareJid>,
-    /// The rooms that were asked. Each has the newest id of the copies that have arrived since,
-    /// because the answer can be older than they are.
-    asked: BTreeMap<BareJid, u64>,
+    asked: BTreeMap<BareJid, OpenRead>,
     timeout: Option<ClusterTime>,
+}
+
+/// The last request to a room.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct OpenRead {
+    /// Tells its answer from those to earlier requests, which can lack newer messages.
+    number: u64,
+    /// The newest id of the copies that have arrived since. The answer can be older than they are.
+    missed: u64,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -114,8 +121,8 @@ pub(super) enum Progress {
     Begun(Vec<BareJid>),
     /// The account has not taken the copy with this id.
     Missed(BareJid, u64),
-    /// This number of waiting rooms was asked.
-    Asked(usize, ClusterTime),
+    /// So many waiting rooms were asked, with this number of the request and this timeout.
+    Asked(usize, u64, ClusterTime),
     /// A room has answered; `true`: it has more messages.
     Answered(BareJid, bool),
     TimedOut,
@@ -133,13 +140,14 @@ impl State for Behind {
                 self.asked.clear();
             }
             Progress::Missed(room, id) => match self.asked.get_mut(&room) {
-                Some(newest) => *newest = id.max(*newest),
+                Some(read) => read.missed = id.max(read.missed),
                 None if self.waiting.contains(&room) => {}
                 None => self.waiting.push_back(room),
             },
-            Progress::Asked(count, timeout) => {
+            Progress::Asked(count, number, timeout) => {
+                let read = OpenRead { number, missed: 0 };
                 let rooms = self.waiting.drain(..count.min(self.waiting.len()));
-                self.asked.extend(rooms.map(|room| (room, 0)));
+                self.asked.extend(rooms.map(|room| (room, read)));
                 self.timeout = Some(timeout);
             }
             Progress::Answered(room, has_more) => {
@@ -422,6 +430,7 @@ impl Session {
             return;
         }
 
+        let id = format!("{READ_ID}{}", step.random);
         for room in behind.waiting.iter().take(count) {
             let read = Read {
                 after: self.room_record(room).map(|it| it.position),
@@ -430,29 +439,32 @@ impl Session {
                 newest: false,
                 is_delivery: true,
             };
-            let request = Stanza::iq(IqType::Get, READ_ID, Some(&mucsub::pack("read", &read)));
+            let request = Stanza::iq(IqType::Get, &id, Some(&mucsub::pack("read", &read)));
             self.ask_room(room, request, step);
         }
-        self.note_progress(&Progress::Asked(count, step.now.after(READ_TIMEOUT)), step);
+        let asked = Progress::Asked(count, step.random, step.now.after(READ_TIMEOUT));
+        self.note_progress(&asked, step);
     }
 
     /// Handles a room's answer to `catch_up`. Returns `false` for other stanzas.
     pub fn take_missed_messages(&mut self, answer: &Stanza, step: &mut Step<'_, Self>) -> bool {
         let is_answer = matches!(answer.kind, Kind::Iq(IqType::Result | IqType::Error))
-            && answer.id.as_deref() == Some(READ_ID)
             && answer.to.as_ref().is_some_and(Jid::is_bare);
         let from = answer.from.as_ref().filter(|it| is_answer && it.is_bare());
-        let Some(room) = from.map(Jid::to_bare) else {
+        let id = answer.id.as_deref().filter(|_| is_answer);
+        let (Some(from), Some(number)) = (from, id.and_then(|it| it.strip_prefix(READ_ID))) else {
             return false;
         };
+        let room = from.to_bare();
         let behind = self.features.get::<Behind>();
-        let Some(&missed) = behind.and_then(|it| it.asked.get(&room)) else {
+        let Some(&read) = behind.and_then(|it| it.asked.get(&room)) else {
             return true;
         };
 
-        let error = answer.child("error", ns::CLIENT);
+        let is_last = number.parse::<u64>().ok() == Some(read.number);
+        let error = answer.child("error", ns::CLIENT).filter(|_| is_last);
         let has_more = match (mucsub::unpack::<Batch>(answer, "batch"), error) {
-            (Some(batch), _) => self.take_batch(&room, batch, missed, step),
+            (Some(batch), _) => self.take_batch(&room, batch, read.missed, step),
             (None, Some(error)) if error.attr("type") == Some("wait") => return true,
             (None, Some(error)) if error.has_child("item-not-found", ns::STANZAS) => {
                 self.set_room(&room, None, step);
@@ -461,7 +473,9 @@ impl Session {
             // A rule or a block stops the room. The position stays.
             (None, _) => false,
         };
-        self.note_progress(&Progress::Answered(room, has_more), step);
+        if is_last {
+            self.note_progress(&Progress::Answered(room, has_more), step);
+        }
         true
     }
 
