@@ -78,6 +78,7 @@ features! {
         vcard: Vcard;
         vcard4: Vcard4;
         managed_profile;
+        restricted_requests;
         private: Private;
         register: Register;
         delay: Delay;

@@ -13,6 +13,7 @@ use muster_api::addresses::{GivenAddress, PathAddress};
 use muster_api::caller::Caller;
 use muster_api::error::{ApiError, check_recent};
 use muster_api::state::Shared;
+use muster_features::account::restricted_requests::Restriction;
 use muster_proto::ns;
 use muster_proto::options::Options;
 use muster_proto::session::indirect_receivers;
@@ -161,9 +162,10 @@ pub(super) async fn send(
     for receiver in indirect.iter().chain([&to]) {
         require_receiver(&caller, options, receiver)?;
     }
-    let account = users.existing(&jid).await?;
-    let envelope = envelope(&account, kind, &to, &payload, time_max, options)
-        .map_err(|restriction| caller.forbidden(&restriction.to_string()))?;
+    if let Some(restriction) = Restriction::of(&payload, &to, options) {
+        return Err(caller.forbidden(restriction.reason()));
+    }
+    let envelope = envelope(&users.existing(&jid).await?, kind, &to, &payload, time_max);
 
     let response = system.request_within(envelope, time_max).await;
     let response = response.map_err(|error| match error {

@@ -18,7 +18,6 @@ use super::submission::{SUBMIT, unpack};
 use super::{Change, Session};
 use crate::entities::hooks::{FeatureChange, State};
 use crate::entities::machine::{ClusterTime, Env, Machine, Step};
-use crate::model::options::Options;
 use crate::ns;
 use crate::stanza::{Condition, ErrorType, IqType, Kind, Stanza};
 use crate::xml::{Build, el};
@@ -60,72 +59,22 @@ impl State for PendingRequests {
     }
 }
 
-/// Why the API does not send a request as a user.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Restriction {
-    /// The payload is one of those that entities trust.
-    #[error("the namespaces of Muster are internal")]
-    Internal,
-    /// The request concerns passwords, devices, invitations or the account itself.
-    #[error("such a request can create credentials, or change or remove the account")]
-    Credentials,
-    /// The request leads to the content of messages, which has a scope of its own.
-    #[error("such a request reveals messages; use the routes for archives, conversations and push")]
-    Content,
-}
-
-impl Restriction {
-    /// The restriction of a payload to an address.
-    fn of(payload: &Element, to: &Jid, options: &Options) -> Option<Self> {
-        let is_to_room = to.node().is_some() && options.conference(to.domain().as_str()).is_some();
-
-        // Other servers also answer the earlier versions of a namespace.
-        let namespace = payload.ns();
-        let is_version_of = |current: &str| {
-            let (family, _) = current.rsplit_once(':').unwrap_or_default();
-            let version = namespace.strip_prefix(family);
-            version.is_some_and(|it| it.starts_with(':'))
-        };
-
-        match namespace.as_str() {
-            name if name.starts_with(ns::INTERNAL) => Some(Self::Internal),
-            // At a room, these register a nickname and assign hats.
-            ns::REGISTER | ns::COMMANDS => (!is_to_room).then_some(Self::Credentials),
-            _ if is_version_of(ns::CLIENT_ACCESS) || is_version_of(ns::EXTERNAL_SERVICES) => {
-                Some(Self::Credentials)
-            }
-            // The results of these queries are messages, which the user's clients would get.
-            _ if is_version_of(ns::MAM) => (payload.name() != "prefs").then_some(Self::Content),
-            _ if is_version_of(ns::INBOX) || is_version_of(ns::PUSH) => Some(Self::Content),
-            _ => None,
-        }
-    }
-}
-
 /// The envelope in which a node gives an account a request to send. The account waits for the
-/// answer for `time_max`.
+/// answer for `time_max`. The caller must first check that the request has no restriction.
 ///
 /// The envelope has two children, so a node that does not know it answers `bad-request`.
-///
-/// # Errors
-/// The request would give the caller more than the right to act as the user.
 pub fn envelope(
     account: &BareJid,
     kind: IqType,
     to: &Jid,
     payload: &Element,
     time_max: Duration,
-    options: &Options,
-) -> Result<Stanza, Restriction> {
-    if let Some(restriction) = Restriction::of(payload, to, options) {
-        return Err(restriction);
-    }
-
+) -> Stanza {
     let head = el(SUBMIT, ns::INSPECTION)
         .with("to", to.as_str())
         .with("seconds", time_max.as_secs().to_string());
     let envelope = Stanza::iq(kind, "", Some(&head)).with(payload);
-    Ok(envelope.with_to(account.clone()))
+    envelope.with_to(account.clone())
 }
 
 /// The answer of the request's receiver, from the response to an [`envelope`]. `None`: the account

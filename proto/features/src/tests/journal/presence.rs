@@ -32,6 +32,8 @@ fn each_change_has_one_event_and_a_repetition_has_none() {
         world.says(juliet, xml);
     }
     world.closes(juliet);
+    // The ids of events are times, and the world ends an idle entity at once.
+    world.wait(1);
     for status in ["In a call", "In a call", "In a meeting"] {
         publish(&mut world, JULIET, status);
     }
@@ -55,6 +57,7 @@ fn a_lost_presence_gets_its_last_event() {
     publish(&mut world, JULIET, "In a call");
 
     world.lose_silently(&|_| true);
+    world.wait(1);
     for _ in 0..2 {
         world.session_input(JULIET, Input::Order(Order::CheckSessions));
     }

@@ -6,36 +6,30 @@ use jid::{BareJid, Jid};
 use muster_proto::accounts::Operation;
 use muster_proto::machine::Machine;
 use muster_proto::ns;
-use muster_proto::session::submitted_requests::{Restriction, answer_in, envelope};
+use muster_proto::session::submitted_requests::{answer_in, envelope};
 use muster_proto::stanza::{Condition, IqType, Stanza};
 
 use super::{JULIET, ROMEO, condition, hears};
+use crate::account::restricted_requests::Restriction;
 use crate::testing::{World, new_world};
 
 const ACCOUNT: &str = "juliet@capulet.lit";
 const HALL: &str = "hall@conference.capulet.lit";
 const PING: &str = "<ping xmlns='urn:xmpp:ping'/>";
 
-fn pack(
-    world: &World,
-    account: &str,
-    (kind, to): (IqType, &str),
-    payload: &str,
-) -> Result<Stanza, Restriction> {
+fn pack(account: &str, (kind, to): (IqType, &str), payload: &str) -> Stanza {
     envelope(
         &BareJid::new(account).unwrap(),
         kind,
         &Jid::new(to).unwrap(),
         &payload.parse().unwrap(),
         Duration::from_secs(10),
-        &world.options,
     )
 }
 
 /// The response to the envelope, if it comes at once.
 fn submit(world: &mut World, account: &str, head: (IqType, &str), payload: &str) -> Option<Stanza> {
-    let envelope = pack(world, account, head, payload).unwrap();
-    world.node_asks(envelope)
+    world.node_asks(pack(account, head, payload))
 }
 
 fn to_xml(response: &Stanza) -> String {
@@ -287,7 +281,11 @@ fn credentials_archives_and_internal_requests_are_refused() {
         (HALL, "command", ns::COMMANDS, None),
     ] {
         let payload = format!("<{name} xmlns='{namespace}'/>");
-        let refusal = pack(&world, ACCOUNT, (IqType::Set, to), &payload).err();
+        let refusal = Restriction::of(
+            &payload.parse().unwrap(),
+            &Jid::new(to).unwrap(),
+            &world.options,
+        );
         assert_eq!(refusal, expected, "{payload} to {to}");
     }
 }
@@ -296,7 +294,7 @@ fn credentials_archives_and_internal_requests_are_refused() {
 fn an_envelope_of_another_sender_has_no_effect() {
     let mut world = world();
     let romeo = world.enter(ROMEO);
-    let envelope = pack(&world, ACCOUNT, (IqType::Get, ROMEO), PING).unwrap();
+    let envelope = pack(ACCOUNT, (IqType::Get, ROMEO), PING);
 
     for from in ["mantua.example/muster-1-1", "capulet.lit", ACCOUNT, JULIET] {
         let from = Jid::new(from).unwrap();
