@@ -8,7 +8,8 @@ use crate::entities::hooks::{
     self, AccountOrService, AddressKind, Budgets, Cx, Requests, Responder, Transient, Verdict,
 };
 use crate::entities::machine::{Ask, ClusterTime, Machine, RunningRequest, Step};
-use crate::entities::{pubsub, rules};
+use crate::entities::pubsub;
+use crate::entities::rules::enforce_at_service;
 use crate::model::rules::block_lists::ListEvent;
 use crate::stanza::{Condition, Kind, MessageType, PresenceType, Stanza};
 
@@ -62,7 +63,7 @@ impl Machine for Host {
         if let Some(event) = ListEvent::of(&stanza, &step.options.block_lists) {
             return step.ask(|to| Ask::ChangeList(event, to), |_, (), _| {});
         }
-        if !rules::enforce_at_service(&mut stanza, step) {
+        if !enforce_at_service(&mut stanza, step) {
             return;
         }
         let mut cx = Cx::new(address_kind, self, None, step);
