@@ -115,9 +115,14 @@ const EXCEPTIONS: &[(&str, &str, &str)] = &[
         "so the queue must keep such a copy through a failover",
     ),
     (
-        "proto/src/entities/rules/ask.rs",
+        "proto/src/entities/rules/answer.rs",
         "carbons",
         "a filter must not forge such a copy",
+    ),
+    (
+        "proto/src/entities/rules/ask.rs",
+        "BOOKMARKS STORAGE_BOOKMARKS bookmarks COMMANDS",
+        "a filter gets no password, whichever features exist",
     ),
     (
         "proto/src/entities/session/guests.rs",
