@@ -244,9 +244,9 @@ fn a_room_without_subscribers_keeps_its_option_and_a_deleted_room_leaves_no_reco
 
 #[test]
 fn a_subscriber_without_other_data_gets_an_account_if_tokens_log_users_in() {
-    let secret = "mandrake".repeat(4);
-    let domain = format!("[[domain]]\nname = '{DOMAIN}'\naccounts.jwt.secret = '{secret}'\n");
+    let domain = format!("[[domain]]\nname = '{DOMAIN}'\naccounts.jwt.secret_file = 'secret'\n");
     let server = Server::new(Scene::new(&domain));
+    server.scene.file("secret", &"mandrake".repeat(4));
     let cyd = format!("cyd@{DOMAIN}");
 
     for _ in 0..2 {
