@@ -59,8 +59,7 @@ fn anonymous<'a>(out: &mut Conversion<'a>, host: &'a Host, is_only: bool, table:
 }
 
 fn jwt<'a>(out: &mut Conversion<'a>, host: &'a Host, has_passwords: bool) -> Value {
-    let content = "the value k of jwt_key, decoded from base64url. If that key is not of the type oct, \
-                   replace secret_file by public_key_file (docs/account-services.md).";
+    let content = "a copy of the file that jwt_key names.";
     let mut table =
         json!({ "secret_file": out.file(format!("{}.jwt.secret", host.name), content) });
     if let Some(claim) = host.get("jwt_jid_field").text().and_then(plain) {
