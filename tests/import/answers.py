@@ -34,14 +34,18 @@ def simplify(stanza, user):
         remove(stanza, "{*}delay")
     if stanza.find("{*}x/{*}status[@code='110']") is not None:
         stanza.find("{*}x/{*}item").attrib.pop("jid", None)
+    for details in stanza.iterfind(f".//{MUC_USER}x[{MUC_USER}destroy]"):
+        remove(details, "{*}status[@code='110']")
     for result in stanza.iterfind("{urn:xmpp:mam:2}result"):
         remove(result.find("{*}forwarded/{*}message"), f"{{*}}stanza-id[@id='{result.get('id')}']")
     for message in stanza.iter("{jabber:client}message"):
         is_subject = message.find("{*}subject") is not None
         if message.find("{*}body") is not None or is_subject and message is not stanza:
-            # Of an author, only the address is recorded.
-            for author in message.iterfind(f"{MUC_USER}x/{MUC_USER}item"):
-                author.attrib = {"jid": author.get("jid")}
+            # Of an author, only the address is recorded, unless it is the receiver's own.
+            for details in message.findall(f"{MUC_USER}x[{MUC_USER}item]"):
+                details[0].attrib = {"jid": details[0].get("jid")}
+                if details[0].get("jid").split("/")[0] == user:
+                    message.remove(details)
         elif is_subject:
             message.attrib.pop("id", None)
             remove(message, "{*}delay")

@@ -10,9 +10,9 @@ import urllib.request
 import xml.etree.ElementTree as ET
 
 from actions import ANN, BEN, ROSTER, admin, appear, join, private
+from kit import PASSWORD
 from machine import DOMAIN, ROOMS, Ejabberd, section
 from mucsub import LIST
-from kit import PASSWORD
 from stage import DISCO, Stage
 
 GUS, ORDER = f"gus@{DOMAIN}", f"order@{ROOMS}"
@@ -25,7 +25,7 @@ THEME = "<theme xmlns='urn:example:app'>dark</theme>"
 
 def table():
     """The method, the path and the body of each command."""
-    rows = re.findall(r"^\| `(\w+)` \| `(\w+) (\S+)` \| (?:`(\{.*\})`)?.*\|$", section("from-ejabberd.md", "Commands"), re.M)
+    rows = re.findall(r"^\| `(\w+)` \| `(\w+) (\S+)` \| (?:`(\{.*\})`)?.*\|$", section("from-ejabberd.md", "Commands"), re.MULTILINE)
     return {name: request for name, *request in rows}
 
 

@@ -11,8 +11,8 @@ import actions
 import mucsub
 import way_back
 from differences import unnamed
-from machine import Ejabberd, EjabberdOnMariadb, Muster, Prosody, new_machine
 from kit import PASSWORD
+from machine import Ejabberd, EjabberdOnMariadb, Muster, Prosody, new_machine
 from stage import Stage
 
 SERVERS = {"prosody": (Prosody, [actions]), "ejabberd": (Ejabberd, [actions, mucsub]), "mariadb": (EjabberdOnMariadb, [actions, mucsub])}

@@ -11,6 +11,11 @@ def by_room(lines):
     return sorted(lines, key=room)
 
 
+def without_own_id(pattern):
+    """A wrapper has an id of its receiver's archive only if that archive has it."""
+    return lambda lines: [re.sub(r" stanza-id\(by=\w+@ id=new\)", "", line) if re.search(pattern, line) else line for line in lines]
+
+
 # The words of the report, the actions that they concern, and the part of the answers that can differ, or a function that removes it.
 KNOWN = [
     ("get new occupant ids", ALL, r" occupant-id\([^)]*\)"),
@@ -36,6 +41,8 @@ KNOWN = [
     ("and no chat states or presence", "^offline messages$", r".*(id=app-typing|nodes:participants|nodes:affiliations item\(id=new presence).*"),
     ("the missed messages room by room", "^offline messages$", by_room),
     ("and no other events", "^archive of fay$", r".*nodes:(?!messages|subject).*"),
+    ("and no other events", "^mucsub:", without_own_id("nodes:(presence|participants)")),
+    ("each archived message of the room", "^(mucsub:|offline messages)", without_own_id("id=app-payload|^eve: .*nodes:messages")),
     ("each archived message of the room", "^(archive of fay|mucsub: own archive of a room)$", ".*id=app-(payload|only-once) .*"),
 ]
 

@@ -17,8 +17,16 @@ import mucsub
 from actions import ANN, FAY, appear, archive, chat, join
 from comparison import fill
 from differences import unnamed
-from machine import DATABASE_PASSWORD, DOMAIN, ROOMS, EjabberdOnMariadb, Muster, blocks, new_machine
 from kit import PASSWORD, run
+from machine import (
+    DATABASE_PASSWORD,
+    DOMAIN,
+    ROOMS,
+    EjabberdOnMariadb,
+    Muster,
+    blocks,
+    new_machine,
+)
 from stage import Stage
 
 JWT_SECRET = b"the secret of the company's token service"

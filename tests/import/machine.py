@@ -6,14 +6,12 @@ Its network has only the loopback interface. The old server has the usual ports 
 import contextlib
 import os
 import re
-import sys
 from pathlib import Path
 
-REPOSITORY = Path(__file__).resolve().parents[2]
-sys.path.insert(0, str(REPOSITORY / "tests/interop"))
 from kit import HANG_SECONDS, HTTP, kill, listens, run, until
 from servers import DOMAIN, Servers
 
+REPOSITORY = Path(__file__).resolve().parents[2]
 ROOMS, GATEWAY, GATEWAY_SECRET = f"conference.{DOMAIN}", f"push.{DOMAIN}", "a secret of at least thirty-two bytes"
 DATABASE_PASSWORD = "a password of the database"
 BOOT = """
@@ -45,7 +43,7 @@ class Machine:
         """Replaces regular expressions in a file. Each of them must be there."""
         text = self.path(path).read_text()
         for pattern, replacement in replacements:
-            text, count = re.subn(pattern, replacement, text, flags=re.M)
+            text, count = re.subn(pattern, replacement, text, flags=re.MULTILINE)
             assert count, f"{path} lacks {pattern}"
         self.path(path).write_text(text)
 
@@ -87,12 +85,12 @@ def new_machine(muster, root):
 
 def blocks(page, heading, language="sh"):
     """The blocks of code between a heading of the manual and the next one, for the domain of the tests."""
-    return re.findall(rf"^```{language}\n(.*?)^```", section(page, heading), re.M | re.S)
+    return re.findall(rf"^```{language}\n(.*?)^```", section(page, heading), re.MULTILINE | re.DOTALL)
 
 
 def section(page, heading):
     text = (REPOSITORY / "docs" / page).read_text().replace("example.org", DOMAIN).replace("example%2eorg", DOMAIN.replace(".", "%2e"))
-    return re.search(rf"^#+ {re.escape(heading)}\n(.*?)(?=^##+ |\Z)", text, re.M | re.S)[1]
+    return re.search(rf"^#+ {re.escape(heading)}\n(.*?)(?=^##+ |\Z)", text, re.MULTILINE | re.DOTALL)[1]
 
 
 class Ejabberd:
@@ -142,8 +140,8 @@ class EjabberdOnMariadb(Ejabberd):
     def __init__(self, machine):
         super().__init__(machine)
         machine.path("/etc/mysql/password").write_text(DATABASE_PASSWORD)
-        machine.edit(self.CONFIG, ("^modules:$", "auth_method: sql\ndefault_db: sql\nsql_type: mysql\nsql_server: 127.0.0.1\n"
-                                   f"sql_database: ejabberd\nsql_username: ejabberd\nsql_password: {DATABASE_PASSWORD}\n\\g<0>"))
+        database = f"sql_type: mysql\nsql_server: 127.0.0.1\nsql_database: ejabberd\nsql_username: ejabberd\nsql_password: {DATABASE_PASSWORD}"
+        machine.edit(self.CONFIG, ("^modules:$", f"auth_method: sql\ndefault_db: sql\n{database}\nmodules:"))
         small = "--user=mysql --innodb-log-file-size=8M --innodb-flush-log-at-trx-commit=0"
         machine.run(f"install -d -o mysql /run/mysqld; mariadb-install-db --skip-test-db {small}")
         machine.start("mariadb", f"mariadbd {small}", lambda: machine.run("mariadb -e 'SELECT 1'"))

@@ -1,5 +1,23 @@
 """The actions that only ejabberd and Muster know: MucSub, and ejabberd's commands for hats."""
-from actions import BEN, CAT, DAN, EVE, FAY, MUC, PAYLOAD, admin, archive, chat, configure, create, form, join, leave, say, subject
+from actions import (
+    BEN,
+    CAT,
+    DAN,
+    EVE,
+    FAY,
+    MUC,
+    PAYLOAD,
+    admin,
+    archive,
+    chat,
+    configure,
+    create,
+    form,
+    join,
+    leave,
+    say,
+    subject,
+)
 from machine import ROOMS
 from stage import DISCO
 

@@ -5,8 +5,8 @@ import xml.etree.ElementTree as ET
 from datetime import datetime
 
 from answers import lines
-from machine import DOMAIN, GATEWAY, GATEWAY_SECRET
 from kit import PASSWORD, Stream
+from machine import DOMAIN, GATEWAY, GATEWAY_SECRET
 
 DISCO = "http://jabber.org/protocol/disco#info"
 # This time without a notification means that the server sends none.

@@ -1,7 +1,7 @@
 """Users change their data on Muster, and the old server gets these changes with the commands of docs/import.md, "Go back"."""
 from actions import ANN, BEN, EVE, OMEMO, ROSTER, archive, chat, items, private
-from machine import DOMAIN, ROOMS, EjabberdOnMariadb, Prosody, blocks
 from kit import PASSWORD
+from machine import DOMAIN, ROOMS, EjabberdOnMariadb, Prosody, blocks
 from stage import Stage
 
 NEW_PASSWORD = "a password from the time on Muster"
