@@ -56,6 +56,25 @@ fn pairs(list: &Value, member: &str) -> Value {
 }
 
 #[test]
+fn a_contact_that_the_api_adds_sees_an_online_user_at_once() {
+    let api = start("");
+    let _juliet = api.available_client(JULIET);
+    let mut nurse = api.available_client(NURSE);
+    let subscribe = |owner, contact, subscription| {
+        let path = format!("/accounts/{owner}/roster/{contact}");
+        let item = json!({ "subscription": subscription });
+        api.does("PUT", "/accounts/{jid}/roster/{contact}", &path, item);
+    };
+
+    subscribe(NURSE, JULIET, "to");
+    subscribe(JULIET, NURSE, "from");
+    nurse.until(&format!("from='{JULIET}/"));
+
+    subscribe(JULIET, NURSE, "none");
+    nurse.until("type='unavailable'");
+}
+
+#[test]
 fn a_published_presence_reaches_contacts_queries_and_webhooks() {
     let api = start("");
     let webhook = TcpListener::bind("127.0.0.1:0").unwrap();

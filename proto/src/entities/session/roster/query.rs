@@ -126,7 +126,7 @@ impl Session {
                     item.ask &= !item.to;
                 }
 
-                let changed = (is_privileged && item.from != was_from).then_some(item.from);
+                let changed = (item.from != was_from).then_some(item.from);
                 self.roster_set(contact.clone(), item, iq.clone(), step);
                 match changed {
                     Some(true) => self.send_presence_to(&contact, step),
