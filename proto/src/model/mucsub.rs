@@ -266,7 +266,8 @@ impl Link {
         self.element("member", ns::CONVERSATIONS)
     }
 
-    /// Tells an account that its client has got the message as an occupant.
+    /// Tells an account that its client has got the message as an occupant. At the bare address, it
+    /// says that the user has not subscribed to the node of the message.
     pub(crate) fn passed(self, room: &BareJid) -> Stanza {
         Stanza::message(MessageType::Headline)
             .with_from(room.clone())

@@ -174,7 +174,18 @@ impl Room {
                 self.subscription(&it.user).is_some() && is_local(&it.user, step.options)
             };
             let occupants = self.occupants.iter().filter(is_subscriber);
-            let clients = occupants.flat_map(Occupant::receivers).collect();
+            let mut clients: Vec<Jid> = occupants.flat_map(Occupant::receivers).collect();
+
+            // An account that skips this node must not take the gap for a missed message.
+            let skips = |user: &BareJid, it: &Subscriber| {
+                !it.wants(node)
+                    && (it.wants(Node::Messages) || it.wants(Node::Subject))
+                    && !self.has_user(user)
+                    && is_local(user, step.options)
+            };
+            let others = self.subscriber_records();
+            let others = others.filter(|(user, it)| skips(user, it));
+            clients.extend(others.map(|(user, _)| Jid::from(user.clone())));
             deliver(link.passed(&self.address), clients, step);
         }
     }

@@ -281,7 +281,10 @@ impl Session {
         }
         if let Some(link) = link {
             // The room can have an occupant whose session has ended.
-            let has_client = self.resources.sid_of(message.to.as_ref()).is_some();
+            let has_client = match &message.to {
+                Some(to) if to.is_bare() => self.takes_messages(),
+                to => self.resources.sid_of(to.as_ref()).is_some(),
+            };
             self.advance(&room, link, has_client, step);
         }
         true

@@ -47,6 +47,17 @@ fn a_subscriber_writes_without_joining_and_gets_whole_stanzas() {
 }
 
 #[test]
+fn an_unwanted_subject_causes_no_second_copy_for_a_subscriber_who_joins() {
+    let mut hall = Hall::new();
+    let romeo = hall.subscriber(ROMEO, "messages");
+    hall.sends(hall.juliet, "<subject>Unwanted</subject>");
+    hall.joins(romeo, "romeo");
+
+    hall.writes("Once");
+    assert_eq!(hall.heard(romeo).matches("<body>Once").count(), 1);
+}
+
+#[test]
 fn an_offline_subscriber_is_not_loaded_and_gets_each_message_once_and_in_order() {
     let mut hall = Hall::new();
     hall.world.options.limits.offline_messages_max = 10;
