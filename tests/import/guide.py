@@ -9,6 +9,7 @@ import json
 import os
 import sys
 import time
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import actions
@@ -17,7 +18,7 @@ import mucsub
 from actions import ANN, FAY, appear, archive, chat, join
 from comparison import fill
 from differences import unnamed
-from kit import PASSWORD, run
+from kit import HANG_SECONDS, PASSWORD, run
 from machine import (
     DATABASE_PASSWORD,
     DOMAIN,
@@ -109,8 +110,11 @@ def use_app(server, past):
 
     environment = {**os.environ, "NODE_PATH": os.path.abspath(sys.argv[3]), "NODE_EXTRA_CA_CERTS": certificate}
     arguments = f"wss://127.0.0.1:{server.web_port}/ws", DOMAIN, "cat", PASSWORD, mucsub.TEAM
-    printed = run("node", Path(__file__).with_name("ngx-chat.cjs"), *arguments, env=environment, timeout=120)
-    assert "from the library" in printed, printed
+    with Stage(server, past) as backstage, ThreadPoolExecutor() as threads:
+        library = threads.submit(run, "node", Path(__file__).with_name("ngx-chat.cjs"), *arguments, env=environment, timeout=HANG_SECONDS)
+        backstage.serve_discovery(library.done)
+    printed = library.result()
+    assert "MucSub: true" in printed and "from the library" in printed, printed
     return {**stage.answers, "ngx-chat": printed.splitlines()}
 
 

@@ -136,6 +136,16 @@ class Stage:
         for stanza in self.gateway.take():
             self.gateway.send(f"<iq type='result' id='{stanza.get('id')}' from='{GATEWAY}' to='{stanza.get('from')}'/>")
 
+    def serve_discovery(self, has_ended):
+        """Answers the requests to the gateway until `has_ended` returns true."""
+        self.gateway.socket.settimeout(0.1)
+        while not has_ended():
+            with contextlib.suppress(TimeoutError):
+                self.gateway.first(f"{{{DISCO}}}query")
+            for stanza in self.gateway.take():
+                info = f"<query xmlns='{DISCO}'><identity category='pubsub' type='push'/></query>"
+                self.gateway.send(f"<iq type='result' id='{stanza.get('id')}' from='{GATEWAY}' to='{stanza.get('from')}'>{info}</iq>")
+
     def note(self, action, *answers):
         assert action not in self.answers, f"two actions have the name {action}"
         if action:

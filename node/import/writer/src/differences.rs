@@ -11,7 +11,7 @@ const COMMON: &[&str] = &[
     "In an anonymous room, an invitation names the inviter by the nickname.",
     "In a room that shows real addresses, each occupant can list the members.",
     "Some refusals have another error condition, such as forbidden in place of not-allowed.",
-    "A push gateway that is not trusted gets a number of messages, and the text \"New message\".",
+    "A push gateway gets a number of messages. Unless you trust it, the text is always \"New message\".",
 ];
 
 const PROSODY: &[&str] = &[
@@ -24,6 +24,7 @@ const EJABBERD: &[&str] = &[
     "Muster has no privacy lists, no flexible retrieval of offline messages, and no archive protocol before urn:xmpp:mam:2.",
     "A stranger cannot read the archive of a room with a password before joining it.",
     "A room in which everybody can write does not call itself moderated.",
+    "Service discovery lists a component also while it is not connected.",
     "Occupants learn of the ban of an absent user.",
     "Chat states in rooms have no stanza-id.",
     "A subscriber (MucSub) who was offline gets the missed messages room by room, and no chat states or presence.",
