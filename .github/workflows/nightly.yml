@@ -73,6 +73,7 @@ jobs:
           - import
           - import-actions
           - import-load
+          - import-mariadb MESSAGES=1000000
           - keycloak
           - large-room
           - limits

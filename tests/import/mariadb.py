@@ -9,7 +9,6 @@ import contextlib
 import gzip
 import json
 import os
-import socket
 import sqlite3
 import subprocess
 import sys
@@ -17,7 +16,9 @@ import tempfile
 import time
 from pathlib import Path
 
+sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "kit"))
 from generate import KEYS
+from kit import free_port
 
 HERE = Path(__file__).resolve().parent
 NEW_MESSAGES = 1000
@@ -34,8 +35,7 @@ class MariaDb:
         self.root, self.directory = root, directory
         self.inside = [HERE.parent / "bench/with-peers", root, directory, "--"]
         self.socket = directory / "socket"
-        with socket.create_server(("127.0.0.1", 0)) as free:
-            self.port = free.getsockname()[1]
+        self.port = free_port()
 
     @contextlib.contextmanager
     def running(self):

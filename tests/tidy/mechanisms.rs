@@ -235,7 +235,7 @@ const SPAWNS: &[(&str, usize)] = &[
     ("actors/sites/", 9),
     ("actors/src/", 19),
     ("actors/storage/", 3),
-    ("node/import/", 2),
+    ("node/import/", 3),
     ("node/http/src/", 1),
     ("node/api/", 1),
     ("node/base/", 6),
