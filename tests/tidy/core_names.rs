@@ -100,6 +100,11 @@ const EXCEPTIONS: &[(&str, &str, &str)] = &[
         "lists index its table, groups read it, and removals change it",
     ),
     (
+        "proto/src/",
+        "mucsub",
+        "subscribers are a kind of receiver in rooms, and accounts fetch their messages",
+    ),
+    (
         "proto/src/stream/transitions.rs",
         "CSI",
         "its elements are no stanzas, so the stream reads them",

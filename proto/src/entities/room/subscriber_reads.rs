@@ -10,7 +10,7 @@ use super::history::HistoryEntry;
 use super::subscribers::{Period, Subscriber};
 use crate::base::codecs;
 use crate::entities::machine::{Env, Step, store_error};
-use crate::model::archive::{HISTORY, imported};
+use crate::model::archive::{HISTORY, imported, is_tombstone};
 use crate::model::author;
 use crate::model::mucsub::{self, Batch, Node, Read, Wrapped};
 use crate::ns;
@@ -185,7 +185,7 @@ impl Room {
             || self.imported_until(record, request).is_some()
                 && imported::has_date(&entry.stanza, &self.address)
             || self.hides_message(|| x.clone(), user, env)
-            || request.is_delivery && entry.stanza.child("retracted", ns::RETRACT).is_some()
+            || request.is_delivery && is_tombstone(xml)
         {
             return None;
         }

@@ -28,8 +28,8 @@ use crate::stanza::{Facts, Stanza};
 
 pub use hold::HELD;
 pub(crate) use limits::Limits;
-pub(crate) use remains::RemainsScan;
 pub use remains::{Remains, id_of_copy};
+pub(crate) use remains::{RemainsScan, is_tombstone};
 
 crate::store::table! {
     /// The messages of an account.

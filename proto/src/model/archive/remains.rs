@@ -112,7 +112,7 @@ fn is_id_by(owner: &BareJid, child: &Element) -> bool {
 }
 
 /// A sender can add the mark to a message, so a message with a text is no tombstone.
-fn is_tombstone(xml: &[u8]) -> bool {
+pub(crate) fn is_tombstone(xml: &[u8]) -> bool {
     memchr::memmem::find(xml, b"retracted").is_some()
         && Stanza::parse(xml).is_ok_and(|it| {
             it.child("retracted", ns::RETRACT).is_some() && it.child("body", ns::CLIENT).is_none()
