@@ -233,36 +233,39 @@ pub async fn notes(system: &System) -> Vec<String> {
         .collect()
 }
 
-/// Refuses to give a receiver the event `presence` while a node does not know that event. Such a
-/// node would leave out the whole receiver, and so lose its other events.
-async fn check_events(
+/// The uses of settings with which an older node would lose data. It leaves out a whole receiver of
+/// the event `presence`, and records no revocation of the JWTs of local accounts.
+fn uses_beyond_older_nodes(config: &Config) -> BTreeSet<String> {
+    let receivers = config.options.receivers.iter();
+    let receivers = receivers.filter(|it| it.kinds.contains(&EventKind::Presence));
+    let events = receivers.map(|it| format!("the event presence of {}", it.name));
+
+    let sources = config.account_sources.iter();
+    let sources = sources.filter(|(_, it)| it.jwt.as_ref().is_some_and(|jwt| jwt.local_accounts));
+    let tokens = sources.map(|(domain, _)| format!("jwt.local_accounts of {domain}"));
+    events.chain(tokens).collect()
+}
+
+/// Refuses a further such use until all nodes are upgraded.
+async fn check_readable(
     system: &System,
     config: &Config,
     edit: &Edit<'_>,
 ) -> Result<(), SettingsError> {
     let storage = system.storage();
     let editor = Editor::new(config, &*storage);
-    let is_of_receiver =
-        |key: &str| key.starts_with("webhook.") || key.starts_with("redis_stream.");
-    let Some(new) = editor.preview(edit, is_of_receiver).await? else {
+    let tables = ["webhook.", "redis_stream.", "domain."];
+    let is_of_interest = |key: &str| tables.iter().any(|table| key.starts_with(table));
+    let Some(new) = editor.preview(edit, is_of_interest).await? else {
         return Ok(());
     };
 
-    let kind = EventKind::Presence;
-    let names = |config: &Config| {
-        let receivers = config.options.receivers.iter();
-        let wanting = receivers.filter(|it| it.kinds.contains(&kind));
-        BTreeSet::from_iter(wanting.map(|it| it.name.clone()))
-    };
-    if names(&new).is_subset(&names(config)) {
-        return Ok(());
-    }
-
-    let answers = query_all(system, &crate::requests::KnowsEvent(kind)).await;
-    match answers.into_iter().find(|(_, answer)| answer.is_none()) {
-        Some((node, _)) => Err(SettingsError::Conflict(format!(
-            "the node {node} has not confirmed that it knows the event presence; finish the upgrade, and try again"
-        ))),
+    let (before, after) = (
+        uses_beyond_older_nodes(config),
+        uses_beyond_older_nodes(&new),
+    );
+    match after.difference(&before).next() {
+        Some(what) => crate::requests::require_upgraded(system, what).await,
         None => Ok(()),
     }
 }
@@ -278,7 +281,7 @@ pub async fn change(
     author: &str,
     edit: &Edit<'_>,
 ) -> Result<SettingsOutcome, SettingsError> {
-    check_events(system, config, edit).await?;
+    check_readable(system, config, edit).await?;
     let mut outcome = Editor::new(config, &*system.storage())
         .change(author, edit)
         .await?;

@@ -4,10 +4,10 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use muster_actors::System;
-use muster_actors::requests::RequestError;
-use muster_api::error::ApiError;
-use muster_api::rpc::requests;
+use muster_actors::requests::Request;
+use muster_api::rpc::{query_all_within, requests};
 use muster_tenant_state::domains::StoredDomains;
+use muster_tenant_state::settings::SettingsError;
 
 requests! {
     state: Counters;
@@ -16,12 +16,6 @@ requests! {
     "read-settings": ReadSettings -> Vec<String> = |node| {
         let is_read = node.domains.settings.refresher.refresh(None).await;
         is_read.then(|| node.domains.settings.status().problems.clone()).ok_or_else(|| "the store has failed".into())
-    };
-    /// Fails at a node whose version lacks this event.
-    "knows-event": KnowsEvent(kind: muster_proto::events::EventKind) -> () = |_| {
-        // The node has decoded the kind.
-        let _ = kind;
-        Ok(())
     };
     "setting-notes": SettingNotes -> Vec<String> = |node| {
         let status = node.domains.settings.status();
@@ -39,7 +33,7 @@ requests! {
     "measure-storage" READ: MeasureStorage(page: crate::usage::StoragePage) -> crate::usage::MeasuredPage =
         |node| crate::usage::measure(&node.system, page).await;
     /// A node of version 0.1.0 does not know this request: see [`require_upgraded`].
-    "rules-beyond-messages": IsUpgraded -> bool = |_| Ok(true);
+    "is-upgraded": IsUpgraded -> bool = |_| Ok(true);
     /// The node reads the changed delivery rules, and answers with its counters of one list.
     "rules": ReadRules(owner: String) -> HashMap<String, u64> = |node| {
         let is_read = node.system.reload_groups().await;
@@ -48,20 +42,16 @@ requests! {
     };
 }
 
-/// Refuses a change while a node of version 0.1.0 runs. That node would count the stored value as
-/// damaged, and stop the traffic to which the value applies.
-pub(crate) async fn require_upgraded(system: &System, what: &str) -> Result<(), ApiError> {
-    let answers = system.requests().ask_all(&IsUpgraded).await;
-    if answers
-        .iter()
-        .any(|it| matches!(it, Err(RequestError::Unknown(_))))
-    {
-        return Err(ApiError::unavailable(format!(
-            "a node is starting, or runs an older version that cannot read {what}; \
-             try again when all nodes are upgraded"
-        )));
+/// Refuses to store `what` while a node of version 0.1.0 may run. That node would count the value as
+/// damaged, or leave out the setting that contains it.
+pub(crate) async fn require_upgraded(system: &System, what: &str) -> Result<(), SettingsError> {
+    let answers = query_all_within(system, &IsUpgraded, IsUpgraded::TIME_MAX).await;
+    match answers.into_iter().find(|(_, answer)| answer.is_none()) {
+        Some((node, _)) => Err(SettingsError::Conflict(format!(
+            "the node {node} has not confirmed that it can read {what}; try again when all nodes are upgraded and answer"
+        ))),
+        None => Ok(()),
     }
-    Ok(())
 }
 
 /// The counts of a node that belong to domains. They are collected when the domains change, so the

@@ -47,15 +47,26 @@ const OWN_SETTINGS: [&str; 10] = [
 #[schema(value_type = DomainSettings)]
 pub(super) struct DomainPatch(Map<String, Value>);
 
+/// The keys that version 0.1.0 lacks, as JSON pointers.
+const NEWER_KEYS: [&str; 6] = [
+    "/accounts/jwt/lifetime_seconds_max",
+    "/accounts/jwt/local_accounts",
+    "/push/apns/template",
+    "/push/fcm/template",
+    "/push/trusted_gateways",
+    "/push/webpush/template",
+];
+
 /// Refuses a value that would make a node of an older version close the domain.
 async fn check_readable(shared: &Shared, settings: &Map<String, Value>) -> Result<(), ApiError> {
-    if settings
-        .get("room_creators")
-        .is_none_or(|it| it != "admins")
-    {
-        return Ok(());
-    }
-    crate::requests::require_upgraded(&system(shared)?, "room_creators=admins").await
+    let settings = Value::Object(settings.clone());
+    let is_set = |key: &&str| settings.pointer(key).is_some_and(|it| !it.is_null());
+    let what = match NEWER_KEYS.into_iter().find(is_set) {
+        Some(key) => key[1..].replace('/', "."),
+        None if settings["room_creators"] == "admins" => "room_creators=admins".to_owned(),
+        None => return Ok(()),
+    };
+    Ok(crate::requests::require_upgraded(&system(shared)?, &what).await?)
 }
 
 /// A page of domains.
