@@ -246,7 +246,9 @@ fn a_room_without_subscribers_keeps_its_option_and_a_deleted_room_leaves_no_reco
 fn a_subscriber_without_other_data_gets_an_account_if_tokens_log_users_in() {
     let domain = format!("[[domain]]\nname = '{DOMAIN}'\naccounts.jwt.secret_file = 'secret'\n");
     let server = Server::new(Scene::new(&domain));
-    server.scene.file("secret", &"mandrake".repeat(4));
+    let secret = server.scene.file("secret", &"mandrake".repeat(4));
+    let private = std::os::unix::fs::PermissionsExt::from_mode(0o600);
+    std::fs::set_permissions(secret, private).unwrap();
     let cyd = format!("cyd@{DOMAIN}");
 
     for _ in 0..2 {
