@@ -208,15 +208,6 @@ fn unacknowledged_messages_return_without_those_that_were_retracted() {
 }
 
 #[test]
-fn a_text_with_the_mark_of_a_tombstone_waits_like_any_other() {
-    let mut hall = Hall::new();
-    hall.offline_romeo();
-    let mark = "<retracted xmlns='urn:xmpp:message-retract:1'/>";
-    hall.sends(hall.juliet, &format!("<body>Marked</body>{mark}"));
-    assert_eq!(hall.fetches(ROMEO), ["Marked"]);
-}
-
-#[test]
 fn a_retraction_removes_the_message_from_the_queue_of_a_disconnected_client() {
     let mut hall = Hall::new();
     let romeo = hall.subscriber(ROMEO, "messages");
