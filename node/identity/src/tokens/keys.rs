@@ -63,6 +63,8 @@ struct Jwk {
     n: Lenient<String>,
     e: Lenient<String>,
     k: Lenient<String>,
+    /// Only a private key has it.
+    d: Lenient<String>,
 }
 
 /// Why the keys of an issuer cannot be loaded.
@@ -76,6 +78,8 @@ pub(super) enum KeyError {
         "it has no usable key for signatures (RSA with 2048 to 8192 bits, P-256, P-384, Ed25519 or a secret of 32 bytes or more)"
     )]
     NoUsableKey,
+    #[error("it has a public key, which belongs in public_key_file")]
+    NoSecret,
 }
 
 /// A [`KeyError`] with its file or URL.
@@ -110,10 +114,17 @@ pub(super) fn header(token: &str) -> Result<Header, BearerError> {
 }
 
 impl Keys {
-    /// Reads a secret file: one shared secret on each line, or a JWK or a JWK set of any type.
+    /// Reads a secret file: one shared secret on each line, or a JWK or a JWK set with a shared
+    /// secret or a private key. Version 0.1.0 would take the text of a public key as a shared secret.
     pub(super) fn of_secrets(text: &str) -> Result<Self, KeyError> {
         match json_web_keys(text.as_bytes()) {
-            Some(json) => Self::of_jwks(&json, |_| true),
+            Some(json) => {
+                let is_secret = |jwk: &Jwk| jwk.k.0.is_some() || jwk.d.0.is_some();
+                match Self::of_jwks(&json, is_secret) {
+                    Err(_) if Self::of_json(&json).is_ok() => Err(KeyError::NoSecret),
+                    keys => keys,
+                }
+            }
             None => Self::of(text.lines().map(str::as_bytes).filter_map(Key::of_secret)),
         }
     }
@@ -358,8 +369,12 @@ mod tests {
         }
         assert_eq!(families(Keys::of_secrets(&secret(31).to_string())), []);
         // The text of a public key must never become a shared secret.
-        let public = rsa(2_048, 24).to_string();
-        assert_eq!(families(Keys::of_secrets(&public)), [AlgorithmFamily::Rsa]);
+        let mut key = rsa(2_048, 24);
+        let refused = Keys::of_secrets(&key.to_string());
+        assert!(matches!(refused, Err(KeyError::NoSecret)));
+        key["d"] = "AQAB".into();
+        let private = Keys::of_secrets(&key.to_string());
+        assert_eq!(families(private), [AlgorithmFamily::Rsa]);
     }
 
     #[test]

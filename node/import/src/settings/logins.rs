@@ -59,7 +59,8 @@ fn anonymous<'a>(out: &mut Conversion<'a>, host: &'a Host, is_only: bool, table:
 }
 
 fn jwt<'a>(out: &mut Conversion<'a>, host: &'a Host, has_passwords: bool) -> Value {
-    let content = "a copy of the file that jwt_key names.";
+    let content = "a copy of the file that jwt_key names. If it has only a public key, \
+                   replace secret_file by public_key_file.";
     let mut table =
         json!({ "secret_file": out.file(format!("{}.jwt.secret", host.name), content) });
     if let Some(claim) = host.get("jwt_jid_field").text().and_then(plain) {
