@@ -184,11 +184,10 @@ long-import: needs-postgres $(if $(MUSTER),,quick) ## Import six data sets of Pr
 	tests/interop/run /dev/null none
 	$(MIGRATION)
 
-<<<<<<< HEAD
 .PHONY: long-import-mariadb
 long-import-mariadb: $(if $(MUSTER),,build) needs-peers ## Import from MariaDB; with MESSAGES=10000000, of which 1,000 are new, the last run takes under a minute
 	$(SUDO) env DEBIAN_MIRROR=$(DEBIAN_MIRROR) python3 -B tests/import/mariadb.py $(or $(MUSTER),$(RELEASE)) $(TOOLS)/peers --messages 100000 $(or $(MESSAGES),10000000)
-=======
+
 # The first call creates the root with the peers.
 .PHONY: import-peers
 import-peers: needs-peers $(if $(MUSTER),,quick)
@@ -209,7 +208,6 @@ long-from-ejabberd: import-peers ## Follow docs/from-ejabberd.md, and run its ta
 	@tests/require node
 	npm --prefix $(TOOLS)/ngx-chat install --loglevel=error --no-audit --no-fund --ignore-scripts --legacy-peer-deps $(NGX_CHAT)
 	$(SUDO) env PATH="$$PATH:/usr/sbin" python3 -B tests/import/guide.py $(or $(MUSTER),$(QUICK)) $(TOOLS)/peers $(TOOLS)/ngx-chat/node_modules
->>>>>>> ef1c9ca86 (wip)
 
 .PHONY: long-import-load
 long-import-load: $(if $(MUSTER),,build) needs-postgres ## Import ACCOUNTS=10000 into three nodes while users chat and a node is killed; shows the rate, the memory and the p95
