@@ -3,7 +3,7 @@
 use jid::BareJid;
 use muster_actors::run_blocking;
 use muster_cluster::hash64;
-use muster_import::{Account, ScramHash};
+use muster_import::{Account, Address, ScramHash};
 use muster_proto::accounts::stored::CREDENTIALS;
 use muster_proto::accounts::{self, AccountError, Change, records, stored};
 use muster_proto::imported::IMPORTED;
@@ -48,7 +48,7 @@ impl Successor {
 #[derive(Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 struct Login {
-    /// A keyed digest of the password or the keys in the source.
+    /// A keyed digest of the password or the keys in the source. 0: the source had no login.
     source: u64,
     /// A digest of the fingerprint of the stored keys.
     stored: u64,
@@ -278,6 +278,18 @@ impl Import<'_> {
     pub(super) fn is_in_source(&self, address: &BareJid) -> bool {
         self.owner(address)
             .is_some_and(|owner| owner.refusal != Some(Refusal::NoPassword))
+    }
+
+    /// A record without data for an imported account, if the old server had no login of it.
+    pub(super) async fn empty_record(&self, address: &BareJid) -> Result<Option<Account>> {
+        let fields = ledger::Ledger::select(address.as_str());
+        let login: Option<Login> = self.target.read(fields).await?.get(LOGIN)?;
+        Ok(login.filter(|it| it.source == 0).map(|login| Account {
+            address: Address::of(address.as_str()),
+            // Only a record of the source ends a ban.
+            is_disabled: login.is_disabled,
+            ..Account::default()
+        }))
     }
 
     /// Finds out who has a local name. All accounts of the source must be known.

@@ -321,6 +321,7 @@ impl Import<'_> {
             }
             if let Some(first_chunks) = held.take() {
                 first_chunks.release(self, &progress).await?;
+                self.keep_external_accounts().await?;
             }
 
             if let Some(Part::Archive(_)) = parts.first() {

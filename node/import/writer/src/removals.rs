@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use futures_util::future::try_join_all;
 use jid::BareJid;
 use muster_proto::accounts::{AccountError, Operation};
 use muster_proto::archive::imported::ARCHIVE_IDS;
@@ -18,13 +19,48 @@ use muster_proto::store::catalogue::{self, RecordOwner, Removal};
 use muster_proto::store::{FieldRange, Page, Write};
 
 use super::ledger::{self, IMPORTS, Location, Position};
+use super::parts::Part;
 use super::report::{Kind, Outcome};
-use super::{Import, ImportError, Result, accounts, messages, rooms};
+use super::{CONCURRENT_MAX, Import, ImportError, Result, accounts, messages, rooms};
 
 /// The values that an import has written for one owner, with their digests.
 type Places = BTreeMap<Location, u64>;
 
+/// Whether a source with so many missing addresses is the same data as before. With few of the
+/// earlier addresses it is another part, such as the export of one user.
+fn is_same_data(missing: usize, listed: usize) -> bool {
+    missing * 2 < listed
+}
+
 impl Import<'_> {
+    /// Accepts the missing accounts whose users another system manages. The old server knows such
+    /// a user only by its data, so the end of the last contact or subscription is no deletion.
+    /// All accounts and rooms of the source must be known, and no message.
+    pub(super) async fn keep_external_accounts(&self) -> Result {
+        if self.settings.removes_missing {
+            return Ok(());
+        }
+
+        let mut domains = self.hosts.borrow().clone();
+        domains
+            .retain(|it| self.options().host(it) == Some(HostKind::Users) && self.has_sources(it));
+        for domain in domains {
+            let (addresses, listed) = self.absent(&domain).await?;
+            if !is_same_data(addresses.len(), listed) {
+                continue;
+            }
+
+            for some in addresses.chunks(CONCURRENT_MAX) {
+                let records = try_join_all(some.iter().map(|it| self.empty_record(it))).await?;
+                let records = records.into_iter().flatten().map(Box::new);
+                self.import_parts(records.map(Part::Account).collect())
+                    .await?;
+                self.target.flush().await?;
+            }
+        }
+        Ok(())
+    }
+
     /// Removes what the source lacks, in the domains for which it has data.
     pub(super) async fn remove_missing(&self) -> Result {
         self.target.flush().await?;
@@ -59,14 +95,9 @@ impl Import<'_> {
     }
 
     /// The imported addresses at a host that the source lacks. `None`: nothing may be removed.
-    ///
-    /// A source with few of the earlier addresses is another part of the data, such as the
-    /// export of one user.
     async fn missing(&self, host: &str, kind: HostKind) -> Result<Option<Vec<BareJid>>> {
-        let mut addresses = self.listed(host).await?;
-        let listed = addresses.len();
-        addresses.retain(|address| !self.is_in_source(address));
-        if addresses.len() * 2 < listed || self.settings.removes_missing {
+        let (addresses, listed) = self.absent(host).await?;
+        if is_same_data(addresses.len(), listed) || self.settings.removes_missing {
             return Ok(Some(addresses));
         }
         if !addresses.is_empty() {
@@ -82,6 +113,14 @@ impl Import<'_> {
             ));
         }
         Ok(None)
+    }
+
+    /// The listed addresses at a host that the source lacks, and the number of all listed ones.
+    async fn absent(&self, host: &str) -> Result<(Vec<BareJid>, usize)> {
+        let mut addresses = self.listed(host).await?;
+        let listed = addresses.len();
+        addresses.retain(|address| !self.is_in_source(address));
+        Ok((addresses, listed))
     }
 
     /// The chosen addresses at a host that a source of this format has brought.

@@ -92,11 +92,26 @@ impl<'a> Resumption<'a> {
 
         self.read_marks().await?;
         let mut owners = std::mem::take(&mut self.owners);
+        owners.extend(self.accounts_without_record(&owners));
         owners.retain(|(address, _)| self.lacks_messages(address));
         Ok((!owners.is_empty()).then(|| Scope::Archives {
             excerpts: coverage.excerpts.clone(),
             owners,
         }))
+    }
+
+    /// The accounts that the run has added to those of the source, such as subscribers of rooms.
+    fn accounts_without_record(&self, noted: &[(Address, bool)]) -> Vec<(Address, bool)> {
+        let prepared = |(it, _): &(Address, bool)| BareJid::of(&it.name, &it.domain).ok();
+        let noted: HashSet<_> = noted.iter().filter_map(prepared).collect();
+        let options = self.import.options();
+
+        let all = self.import.owners.borrow();
+        all.keys()
+            .filter(|it| !noted.contains(*it))
+            .filter(|it| options.host(it.domain().as_str()) == Some(HostKind::Users))
+            .map(|it| (Address::of(it.as_str()), false))
+            .collect()
     }
 
     /// Whether this run accepts an owner whose older messages no earlier run has imported.

@@ -2,13 +2,16 @@
 //! logic, so the tests use SQLite. `tests/import/mariadb.py` uses a server.
 
 use muster_proto::archive::HISTORY;
+use muster_proto::hooks::FEATURES;
 
+use super::subscriptions::server_with_tokens;
 use super::*;
 
 const HALL: &str = "hall@conference.montague.lit";
 const EJABBERD: &str = "
     CREATE TABLE users (username, server_host, password, serverkey, salt, iterationcount);
     CREATE TABLE muc_room (name, host, server_host, opts);
+    CREATE TABLE muc_room_subscribers (room, host, jid, nick, nodes);
     CREATE TABLE archive (id INTEGER PRIMARY KEY, username, server_host, timestamp, peer, bare_peer, xml, nick);";
 const PROSODY: &str = "
     CREATE TABLE prosody (host, user, store, key, type, value);
@@ -36,8 +39,7 @@ fn time(id: u32) -> u64 {
 }
 
 impl Move {
-    fn new(schema: &str) -> Self {
-        let server = Server::of_customer();
+    fn new(server: Server, schema: &str) -> Self {
         let file = server.scene.folder.path().join("old.db");
         let it = Self { server, file };
         it.sql(schema);
@@ -46,10 +48,26 @@ impl Move {
 
     /// An ejabberd whose account `ann` has the messages with these ids.
     fn of_ejabberd(ids: &[u32]) -> Self {
-        let it = Self::new(EJABBERD);
+        let it = Self::new(Server::of_customer(), EJABBERD);
         it.register("ann");
         it.add("ann", ids);
         it
+    }
+
+    /// An ejabberd with a room and these accounts. Further users log in with tokens.
+    fn with_tokens(names: &[&str]) -> Self {
+        let it = Self::new(server_with_tokens(), EJABBERD);
+        for name in names {
+            it.register(name);
+        }
+        it.create_room(true);
+        it
+    }
+
+    fn subscribe(&self, name: &str) {
+        self.sql(&format!(
+            "INSERT INTO muc_room_subscribers VALUES ('hall', 'conference.{DOMAIN}', '{name}@{DOMAIN}', '{name}', '[]')"
+        ));
     }
 
     fn sql(&self, statements: &str) {
@@ -167,6 +185,49 @@ fn an_owner_that_an_earlier_run_has_left_out_gets_its_whole_archive() {
     old.create_room(true);
     old.import(&[]);
     assert_eq!(old.texts(HALL), "3 5");
+}
+
+#[test]
+fn a_new_subscriber_without_other_data_gets_its_whole_archive() {
+    let old = Move::with_tokens(&["ann"]);
+    old.add("ann", &[1]);
+    old.add("cyd", &[2]);
+    old.import(&[]);
+
+    old.subscribe("cyd");
+    old.add("cyd", &[3]);
+    assert_eq!(old.reads(&[]), [2, 0]);
+    assert_eq!(old.reads(&[]), [0, 0]);
+    assert_eq!(old.texts("cyd"), "2 3");
+}
+
+#[test]
+fn a_user_of_tokens_keeps_the_account_after_the_last_subscription() {
+    let old = Move::with_tokens(&["ann", "bob", "dan", "eve"]);
+    let is_active = |name: &str| {
+        let account = old.server.read(CREDENTIALS.get(format!("{name}@{DOMAIN}")));
+        account.is_some_and(|it| !it.disabled)
+    };
+    let is_subscribed = || {
+        let field = format!("subscribed-rooms\n{HALL}");
+        old.server
+            .read(FEATURES.contains("cyd@montague.lit", field.as_str()))
+    };
+    old.subscribe("cyd");
+    old.add("cyd", &[1]);
+    old.import(&[]);
+    assert!(is_subscribed());
+
+    old.sql("DELETE FROM muc_room_subscribers; DELETE FROM users WHERE username = 'eve'");
+    for id in [2, 3] {
+        old.add("cyd", &[id]);
+        assert_eq!(old.reads(&[]), [1, 0]);
+        assert!(is_active("cyd") && !is_subscribed() && !is_active("eve"));
+    }
+    assert_eq!(old.texts("cyd"), "1 2 3");
+
+    old.import(&["--remove-missing"]);
+    assert!(!is_active("cyd"));
 }
 
 #[test]
@@ -289,7 +350,7 @@ fn a_retraction_removes_the_text_that_an_earlier_run_has_imported() {
 
 #[test]
 fn prosody_keeps_the_order_of_one_second_and_its_other_lists() {
-    let old = Move::new(PROSODY);
+    let old = Move::new(Server::of_customer(), PROSODY);
     let message = |id| chat(id, "bob", &body(id));
     let waiting = || old.server.read(OFFLINE.count("ann@montague.lit"));
     old.append(1, "offline", &message(1));

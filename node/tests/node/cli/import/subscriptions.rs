@@ -7,6 +7,16 @@ use super::*;
 
 const MESSAGES: &str = "urn:xmpp:mucsub:nodes:messages";
 
+/// A stopped server whose users log in with tokens.
+pub(super) fn server_with_tokens() -> Server {
+    let domain = format!("[[domain]]\nname = '{DOMAIN}'\naccounts.jwt.secret_file = 'secret'\n");
+    let server = Server::new(Scene::new(&domain));
+    let secret = server.scene.file("secret", &"mandrake".repeat(4));
+    let private = std::os::unix::fs::PermissionsExt::from_mode(0o600);
+    std::fs::set_permissions(secret, private).unwrap();
+    server
+}
+
 /// The rows of [`HALL`] with these options and these subscribers.
 fn hall(options: &str, subscribers: &[(&str, &str)]) -> String {
     let row = |(name, nick): &(&str, &str)| {
@@ -244,11 +254,7 @@ fn a_room_without_subscribers_keeps_its_option_and_a_deleted_room_leaves_no_reco
 
 #[test]
 fn a_subscriber_without_other_data_gets_an_account_if_tokens_log_users_in() {
-    let domain = format!("[[domain]]\nname = '{DOMAIN}'\naccounts.jwt.secret_file = 'secret'\n");
-    let server = Server::new(Scene::new(&domain));
-    let secret = server.scene.file("secret", &"mandrake".repeat(4));
-    let private = std::os::unix::fs::PermissionsExt::from_mode(0o600);
-    std::fs::set_permissions(secret, private).unwrap();
+    let server = server_with_tokens();
     let cyd = format!("cyd@{DOMAIN}");
 
     for _ in 0..2 {
