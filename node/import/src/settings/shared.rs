@@ -106,8 +106,9 @@ fn rooms<'a>(out: &mut Conversion<'a>, host: &'a Host, muc: &Yaml) {
             out.note(host, format!("{prefix}{option}"), text);
         }
     }
-    if !host.allows(muc.get("access"), "all", host.users()) {
-        let text = "Muster admits all users of a domain to its room service. A rule can refuse some (docs/rules.md).";
+    if !is_open {
+        let text = "It refused some users. Muster admits all users of a domain to its room service, and those of \
+                    other domains to imported rooms. To refuse them, set a rule before the import (docs/rules.md).";
         out.note(host, "mod_muc.access", text);
     }
 }
@@ -126,12 +127,17 @@ fn propose_word(
 fn archive<'a>(out: &mut Conversion<'a>, host: &'a Host) {
     let mam = host.module("mod_mam");
     let default = mam.and_then(|it| it.get("default").text());
-    propose_word(
-        out,
-        ("archive", "default"),
-        &["never", "roster", "always"],
-        default,
-    );
+    let mut words = &["never", "roster", "always"][..];
+    // In Muster, "never" also deletes the archives of rooms, on all hosts.
+    if out.hosts.iter().any(|it| it.module("mod_mam").is_some()) {
+        words = &words[1..];
+        if !matches!(default, Some("roster" | "always")) {
+            let text = "Chats had no archive by default. Muster archives those with contacts, unless a user turns that off, \
+                        because archive.default = \"never\" would also delete the archives of rooms.";
+            out.note(host, "mod_mam.default", text);
+        }
+    }
+    propose_word(out, ("archive", "default"), words, default);
 
     if mam.is_none() {
         out.note(
@@ -139,10 +145,6 @@ fn archive<'a>(out: &mut Conversion<'a>, host: &'a Host) {
             "mod_mam",
             "It was off. In Muster, a user can turn the own archive on.",
         );
-    } else if matches!(default, None | Some("never")) {
-        let text = "With archive.default = \"never\", Muster also deletes the archives of rooms, except their recent history. \
-                    To keep them, choose \"roster\" or \"always\" before the import.";
-        out.note(host, "mod_mam.default", text);
     }
 }
 
@@ -320,6 +322,16 @@ pub(super) fn federation(out: &mut Conversion<'_>, listener: &Yaml) -> Result<()
             "Federation is off, because s2s_access is more than a list of refused servers. To federate, add a listener of \
              the kind \"server\", and set federation.dns and federation.allow. That list includes subdomains (docs/federation.md).",
         )?);
+
+        // `rooms.domain_only` closes only new rooms.
+        let muc = host.module("mod_muc");
+        if muc.is_some_and(|it| !host.allows(it.get("access"), "all", Users::Remote)) {
+            return Err(
+                "Federation is off, because mod_muc.access refused users of other servers, who could enter imported rooms. \
+                 To federate, set a rule that refuses any:external at the room service (docs/rules.md). \
+                 Then add a listener of the kind \"server\", and set federation.dns (docs/federation.md).",
+            );
+        }
     }
 
     let has_dialback = hosts

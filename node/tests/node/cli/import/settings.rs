@@ -207,6 +207,12 @@ fn no_setting_is_more_open_than_the_old_server() {
         ),
         (server, "[deny, allow]", "/federation/dns", json!(true)),
         (
+            "listen: [{port: 5269, module: ejabberd_s2s_in}]\nmodules: {mod_muc: {access: rule}}",
+            "{allow: {user_regexp: ''}}",
+            "/federation/dns",
+            json!(true),
+        ),
+        (
             rooms,
             "{allow: {server: a.example}}",
             "/domain/0/room_creators",
@@ -252,7 +258,43 @@ fn no_setting_is_more_open_than_the_old_server() {
     assert_eq!(settings["listener"][0]["address"], "127.0.0.1:5280");
     assert_eq!(settings["domain"][0]["registration"], false);
     assert_eq!(settings["rooms"]["public"], false);
-    assert_eq!(settings["archive"]["default"], "never");
+    assert_eq!(settings["archive"]["default"], "roster");
+}
+
+#[test]
+fn each_restriction_of_the_room_service_is_listed() {
+    for (rule, is_listed) in [
+        ("[allow]", false),
+        ("{allow: {user_regexp: ''}}", true),
+        ("{deny: {server: b.example}, allow: all}", true),
+    ] {
+        let modules = "modules: {mod_muc: {access: rule}}";
+        let old = format!("{modules}\naccess_rules: {{rule: {rule}}}");
+        let (printed, _) = settings_of(&old);
+        assert_eq!(
+            printed.contains("- mod_muc.access: "),
+            is_listed,
+            "{printed}"
+        );
+    }
+}
+
+#[test]
+fn the_settings_keep_the_archives_of_rooms() {
+    for (old, wanted) in [
+        ("modules: {mod_muc: {}, mod_mam: {}}", "roster"),
+        ("modules: {mod_mam: {default: never}}", "roster"),
+        (
+            "host_config: {b.example: {modules: {mod_mam: {}}}}",
+            "roster",
+        ),
+        ("modules: {mod_mam: {default: always}}", "always"),
+        ("modules: {mod_muc: {}}", "never"),
+    ] {
+        let (printed, settings) = settings_of(old);
+        assert_eq!(settings["archive"]["default"], wanted, "{old}");
+        assert_eq!(printed.contains("- mod_mam.default: "), wanted == "roster");
+    }
 }
 
 #[test]
