@@ -66,6 +66,9 @@ def follow(old, muster, past):
     muster.stop()
     (to_prosody if isinstance(old, Prosody) else to_ejabberd)(old)
     theirs = look(old, past)
+    if not isinstance(old, Prosody):
+        # The manual says that ejabberd forgets sent requests.
+        ours["roster of eve"] = [line.replace("ask=subscribe ", "") for line in ours["roster of eve"]]
     differences = {action: (theirs[action], answer) for action, answer in ours.items() if theirs[action] != answer}
     assert not differences, differences
     print(f"the way back: {len(ours)} equal answers")
