@@ -334,8 +334,8 @@ pub(crate) enum Status {
     /// The user is subscribed.
     Active {
         subscription: Subscription,
-        /// The user or the operator has asked for it, and no other user.
-        is_chosen: bool,
+        /// The other user or domain that has subscribed the user.
+        inviter: Option<BareJid>,
         newest: u64,
     },
     /// The subscription has ended. The user can still read its messages.

@@ -225,6 +225,7 @@ fn incoming(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
     if cx.session.admit_stopped_bounce(stanza, cx.step) {
         return Verdict::Pass;
     }
+    cx.session.discard_room_messages(stanza, cx.step);
     match stanza.kind {
         Kind::Presence(_) => Verdict::Drop,
         // The service is not blocked, and could end a subscription after an error.
@@ -343,6 +344,10 @@ fn unblock(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
         if let Err(error) = saved {
             return step.refuse(&iq, error);
         }
+        session.skip_unblocked_rooms(
+            |session, room| unblocked.blocks(room) && !is_blocked(session, room),
+            step,
+        );
         push_to_clients(session, &push, step);
         step.route(iq.result(None));
         restore_presence(session, hidden, step);

@@ -29,6 +29,13 @@ impl Feature for DeliveryRules {
             enforce_at_account(&of_outgoing(cx.session, it, cx.step), it, cx)
         });
         hooks.filter(Filter::ToAccount, incoming);
+        hooks.filter(Filter::Subscribed, |cx, notice| {
+            if has_unwanted_inviter(cx, notice) {
+                Verdict::Drop
+            } else {
+                Verdict::Pass
+            }
+        });
         hooks.room_filter(RoomFilter::Incoming, |cx, it| {
             enforce_at_room(&of_room(cx.room, it, cx.step), it, cx)
         });
@@ -36,7 +43,8 @@ impl Feature for DeliveryRules {
 }
 
 fn incoming(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
-    if author::take_inviter(stanza).is_some_and(|inviter| is_unwanted(cx, stanza, inviter)) {
+    if has_unwanted_inviter(cx, stanza) {
+        cx.session.discard_room_messages(stanza, cx.step);
         if !stanza.is_answer() {
             return Verdict::Drop;
         }
@@ -56,6 +64,11 @@ fn incoming(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
         return Verdict::Pass;
     }
     verdict
+}
+
+/// Removes the inviter from a stanza, and decides on that user.
+fn has_unwanted_inviter(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> bool {
+    author::take_inviter(stanza).is_some_and(|inviter| is_unwanted(cx, stanza, inviter))
 }
 
 /// A membership gives its inviter no further way to the user. Unless the user has chosen the room,

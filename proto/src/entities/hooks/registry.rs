@@ -33,6 +33,9 @@ pub enum Filter {
     /// The server probes the local contacts of a client that has come online. A feature can
     /// only add children.
     Probe,
+    /// Another user has subscribed the account to a room. The room's notice names that
+    /// [inviter](crate::author::add_inviter). Unless it passes, the account unsubscribes.
+    Subscribed,
 }
 
 /// The decision about a stanza.
@@ -100,7 +103,7 @@ pub struct Hooks {
     requests: Vec<(RequestKey, OnIq)>,
     host_requests: Vec<(RequestKey, OnHostIq)>,
     interceptors: Vec<Handler<Option<IqAnswer>>>,
-    filters: [Vec<OnStanza>; 4],
+    filters: [Vec<OnStanza>; 5],
     host_filters: Vec<OnHostStanza>,
     events: [Vec<OnEvent>; HookPoint::Timer as usize + 1],
     hides: Vec<HidesPresence>,

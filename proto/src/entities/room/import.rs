@@ -284,10 +284,10 @@ impl AccountSubscription<'_> {
             // The room itself has told the account of any other state.
             Some(record) if !record.is_imported || record.subscription.is_none() => return None,
             Some(record) => Some(SubscribedRoom {
-                position: old.as_ref().map_or(0, |it| it.position),
                 subscription: record.subscription,
                 is_chosen: record.inviter.is_none(),
                 end: None,
+                ..old.clone().unwrap_or_default()
             }),
         };
         (new != old).then(|| SubscribedRoom::write(new.as_ref(), self.user, self.room))

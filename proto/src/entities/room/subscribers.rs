@@ -128,7 +128,7 @@ impl Subscriber {
         match self.subscription.clone() {
             Some(subscription) => Status::Active {
                 subscription,
-                is_chosen: self.inviter.is_none(),
+                inviter: self.inviter.clone(),
                 newest,
             },
             None => Status::Ended { newest: self.end() },

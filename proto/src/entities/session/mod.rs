@@ -15,6 +15,7 @@ mod archiving;
 pub mod attention;
 mod backlog;
 mod binding;
+mod blocked_rooms;
 pub mod bounces;
 pub(crate) mod budget;
 mod charges;
@@ -42,6 +43,7 @@ pub mod repetitions;
 pub mod resources;
 mod restored_contacts;
 mod resume;
+mod returned_messages;
 pub mod roster;
 mod rules;
 mod shared_groups;
@@ -218,6 +220,7 @@ pub(crate) fn state_kinds() -> Vec<StateKind> {
         StateKind::of::<negotiation::ReadsArchive>(),
         StateKind::of::<pacing::DeferredWork>(),
         StateKind::of::<published_presence::PublishedPresence>(),
+        StateKind::of::<returned_messages::StoredWrappers>(),
         StateKind::of::<rules::SeparatedContacts>(),
         StateKind::of::<stored_copies::StoredCopies>(),
         StateKind::of::<strangers::OfflineSenders>(),

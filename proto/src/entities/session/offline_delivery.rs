@@ -114,7 +114,10 @@ impl Session {
 
         // Unwritten messages up to `last_sent` were sent already. The others are delivered now, so
         // they leave the count, and their records are removed after they are written.
-        for (id, message) in delivery.take_unwritten_after(self.offline.last_sent()) {
+        let unwritten = delivery.take_unwritten_after(self.offline.last_sent());
+        let is_unwritten = |id| unwritten.binary_search_by_key(&id, |it| it.0).is_ok();
+        self.forget_wrappers(|id, _| is_unwritten(id), step);
+        for (id, message) in unwritten {
             self.commit(Change::OfflineBypassed, step);
             step.persist(vec![OFFLINE.remove(&self.address, id)]);
             // The copies for all readers count as one message, which one acknowledgement confirms.

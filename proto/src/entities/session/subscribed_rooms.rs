@@ -9,8 +9,11 @@
 //! clients get the message at once. Otherwise the account is *behind*, as it may be when its first
 //! client becomes available. It then reads the room's archive from its position, and passes each
 //! batch through the offline store, which paces the delivery.
+//!
+//! An occupant gets new messages while the account is behind. The account remembers their ids, and
+//! skips them in the batches. `returned_messages.rs` handles those that no client confirms.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use jid::{BareJid, Jid};
@@ -20,11 +23,10 @@ use serde::{Deserialize, Serialize};
 use super::offline::delay;
 use super::{Change, Resource, Session};
 use crate::entities::hooks::state::by_address;
-use crate::entities::hooks::{FEATURES, FeatureChange, State, States};
+use crate::entities::hooks::{Cx, FEATURES, FeatureChange, Filter, State, States, Verdict};
 use crate::entities::machine::{ClusterTime, Machine, SessionId, Step};
-use crate::entities::sm_queue::UnackedStanza;
 use crate::model::archive;
-use crate::model::classify::classify;
+use crate::model::author;
 use crate::model::mucsub::{self, Batch, Link, Node, Read, Status, SubscriberCopy, Subscription};
 use crate::ns;
 use crate::stanza::{Facts, IqType, Kind, MessageType, Stanza};
@@ -44,14 +46,22 @@ const READ_MESSAGES: usize = 100;
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
 /// The id of those requests, before their number.
 const READ_ID: &str = "missed-messages-";
+/// The ranges of taken ids after a position. The messages of an older range arrive again.
+const AHEAD_MAX: usize = 32;
+
+/// The ids after the first number, up to the second.
+pub(super) type Ids = (u64, u64);
 
 /// One room of an account.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SubscribedRoom {
     pub(crate) position: u64,
+    /// The later ids that the account has taken too, oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) ahead: Vec<Ids>,
     /// `None`: the subscription has ended, or the room has yet to name it.
     pub(crate) subscription: Option<Subscription>,
-    /// See [`Status::Active`].
+    /// The user or the operator has asked for the subscription, and no other user.
     pub(crate) is_chosen: bool,
     /// The last id of a subscription that has ended.
     pub(crate) end: Option<u64>,
@@ -61,6 +71,37 @@ impl SubscribedRoom {
     /// Whether the subscription has no messages after this id.
     pub(super) fn ends_by(&self, id: u64) -> bool {
         self.end.is_some_and(|end| end <= id)
+    }
+
+    fn taken(&self) -> impl Iterator<Item = Ids> {
+        std::iter::once((0, self.position)).chain(self.ahead.iter().copied())
+    }
+
+    /// Whether the account has taken the message with this id.
+    pub(super) fn has_taken(&self, id: u64) -> bool {
+        self.taken().any(|(after, last)| after < id && id <= last)
+    }
+
+    fn set_taken(&mut self, mut ranges: Vec<Ids>) {
+        ranges.retain(|(after, last)| after < last);
+        ranges.sort_unstable();
+
+        let mut merged = vec![(0, 0)];
+        for (after, last) in ranges {
+            match merged.last_mut() {
+                Some(earlier) if after <= earlier.1 => earlier.1 = last.max(earlier.1),
+                _ => merged.push((after, last)),
+            }
+        }
+
+        self.position = merged.remove(0).1;
+        self.ahead = merged.split_off(merged.len().saturating_sub(AHEAD_MAX));
+    }
+
+    /// Makes the account read these messages again.
+    pub(super) fn give_back(&mut self, ids: Ids) {
+        let rest = |(after, last): Ids| [(after, last.min(ids.0)), (after.max(ids.1), last)];
+        self.set_taken(self.taken().flat_map(rest).collect());
     }
 
     /// The write that stores or removes the record of a room.
@@ -167,6 +208,10 @@ impl State for Behind {
     }
 }
 
+/// For each room, the id of the last message that a limit has kept from an occupant.
+#[derive(Clone, Debug, Default)]
+struct Refused(BTreeMap<BareJid, u64>);
+
 impl Session {
     /// The rooms of present and former subscriptions.
     pub(super) fn room_records(&self) -> impl Iterator<Item = (&BareJid, &SubscribedRoom)> {
@@ -174,7 +219,7 @@ impl Session {
         all.into_iter().flat_map(|it| &it.0)
     }
 
-    fn room_record(&self, room: &BareJid) -> Option<&SubscribedRoom> {
+    pub(super) fn room_record(&self, room: &BareJid) -> Option<&SubscribedRoom> {
         self.features.get::<SubscribedRooms>()?.0.get(room)
     }
 
@@ -212,8 +257,17 @@ impl Session {
         self.resources.iter().any(Resource::wants_messages)
     }
 
-    fn set_room(&mut self, room: &BareJid, new: Option<SubscribedRoom>, step: &mut Step<'_, Self>) {
+    pub(super) fn set_room(
+        &mut self,
+        room: &BareJid,
+        new: Option<SubscribedRoom>,
+        step: &mut Step<'_, Self>,
+    ) {
         if self.room_record(room) != new.as_ref() {
+            // The room of a finished subscription can end at any time.
+            if new.as_ref().is_none_or(|it| it.ends_by(it.position)) {
+                self.forget_wrappers(|_, of| of == room, step);
+            }
             step.persist(vec![SubscribedRoom::write(
                 new.as_ref(),
                 &self.address,
@@ -224,14 +278,25 @@ impl Session {
         }
     }
 
-    fn set_position(&mut self, room: &BareJid, position: u64, step: &mut Step<'_, Self>) {
-        if let Some(old) = self.room_record(room).cloned() {
-            self.set_room(room, Some(SubscribedRoom { position, ..old }), step);
+    /// Notes that the account needs these messages no longer.
+    pub(super) fn take_ids(&mut self, room: &BareJid, ids: Ids, step: &mut Step<'_, Self>) {
+        let Some(mut record) = self.room_record(room).cloned() else {
+            return;
+        };
+        record.set_taken(record.taken().chain([ids]).collect());
+
+        if record.ends_by(record.position) {
+            self.release_room(room, record.position, step);
         }
+        self.set_room(room, Some(record), step);
+    }
+
+    fn position_in(&self, room: &BareJid) -> u64 {
+        self.room_record(room).map_or(0, |it| it.position)
     }
 
     /// Sends a request whose answer needs no continuation.
-    fn ask_room(&self, room: &BareJid, request: Stanza, step: &mut Step<'_, Self>) {
+    pub(super) fn ask_room(&self, room: &BareJid, request: Stanza, step: &mut Step<'_, Self>) {
         step.route(
             request
                 .with_from(self.address.clone())
@@ -255,7 +320,7 @@ impl Session {
     }
 
     /// Notes that the clients lack a message. Without a client, the next one reads it anyway.
-    fn note_missed(&mut self, room: &BareJid, id: u64, step: &mut Step<'_, Self>) {
+    pub(super) fn note_missed(&mut self, room: &BareJid, id: u64, step: &mut Step<'_, Self>) {
         if self.takes_messages() {
             self.note_progress(&Progress::Missed(room.clone(), id), step);
         }
@@ -276,8 +341,13 @@ impl Session {
             return true;
         };
 
-        if let Some(status) = status {
-            self.follow_status(&room, status, step);
+        match status {
+            Some(Status::Active {
+                inviter: Some(inviter),
+                ..
+            }) if self.declines(&room, &inviter, message, step) => self.leave_room(&room, step),
+            Some(status) => self.follow_status(&room, status, step),
+            None => {}
         }
         if let Some(link) = link {
             // The room can have an occupant whose session has ended.
@@ -290,25 +360,52 @@ impl Session {
         true
     }
 
+    /// Whether another user has made a new subscription, and may not reach the user through it.
+    fn declines(
+        &mut self,
+        room: &BareJid,
+        inviter: &BareJid,
+        notice: &Stanza,
+        step: &mut Step<'_, Self>,
+    ) -> bool {
+        let record = self.room_record(room);
+        if record.is_some_and(|it| it.subscription.is_some()) {
+            return false;
+        }
+
+        let mut notice = notice.clone();
+        author::add_inviter(&mut notice, inviter);
+        let mut cx = Cx::of_account(self, step);
+        let features = cx.step.features;
+        features.hides_presence(cx.session, room)
+            || features.filter(Filter::Subscribed, &mut cx, &mut notice) != Verdict::Pass
+    }
+
+    /// Ends a subscription that the account does not keep.
+    fn leave_room(&self, room: &BareJid, step: &mut Step<'_, Self>) {
+        let request = el("unsubscribe", ns::MUCSUB);
+        let request = Stanza::iq(IqType::Set, "unsubscribe", Some(&request));
+        self.ask_room(room, request, step);
+    }
+
     /// Records what a room has about the user. Ends a subscription that the account cannot keep.
     fn follow_status(&mut self, room: &BareJid, status: Status, step: &mut Step<'_, Self>) {
         let old = self.room_record(room).cloned();
         let new = match status {
-            Status::Active { is_chosen, .. } if !self.may_subscribe(room, is_chosen) => {
-                let request = el("unsubscribe", ns::MUCSUB);
-                let request = Stanza::iq(IqType::Set, "unsubscribe", Some(&request));
-                return self.ask_room(room, request, step);
+            Status::Active { inviter, .. } if !self.may_subscribe(room, inviter.is_none()) => {
+                return self.leave_room(room, step);
             }
             Status::Active {
                 subscription,
-                is_chosen,
+                inviter,
                 newest,
             } => {
                 let unfinished = old.as_ref().filter(|it| !it.ends_by(it.position));
                 Some(SubscribedRoom {
                     position: unfinished.map_or(newest, |it| it.position),
+                    ahead: unfinished.map(|it| it.ahead.clone()).unwrap_or_default(),
                     subscription: Some(subscription),
-                    is_chosen,
+                    is_chosen: inviter.is_none(),
                     end: None,
                 })
             }
@@ -335,9 +432,9 @@ impl Session {
         self.set_room(room, new, step);
     }
 
-    /// Moves the position to the next message, if a client can have it. Returns whether it has
-    /// moved.
-    fn advance(
+    /// Takes a new message if a client can have it, and notes whether the account is behind.
+    /// Returns whether it has taken the message.
+    pub(super) fn advance(
         &mut self,
         room: &BareJid,
         link: Link,
@@ -348,18 +445,22 @@ impl Session {
         if self.room_record(room).is_none() && self.may_subscribe(room, false) {
             self.set_room(room, Some(SubscribedRoom::default()), step);
         }
-        let position = self.room_record(room).map(|it| it.position);
-        let Some(position) = position.filter(|it| *it < link.id) else {
+        if self
+            .room_record(room)
+            .is_none_or(|it| it.has_taken(link.id))
+        {
             return false;
-        };
+        }
 
-        let is_next = has_client && link.previous <= position;
-        if is_next {
-            self.set_position(room, link.id, step);
-        } else {
+        let refused = self.transient_ref().get::<Refused>();
+        let is_taken = has_client && refused.is_none_or(|it| it.0.get(room) != Some(&link.id));
+        if is_taken {
+            self.take_ids(room, (link.previous, link.id), step);
+        }
+        if self.position_in(room) < link.id {
             self.note_missed(room, link.id, step);
         }
-        is_next
+        is_taken
     }
 
     /// Takes the copy of a room's message. Returns the clients that get the message, now or after
@@ -370,7 +471,8 @@ impl Session {
         step: &mut Step<'_, Self>,
     ) -> Vec<SessionId> {
         let readers = self.resources.message_receivers();
-        if self.advance(&copy.room, copy.link, !readers.is_empty(), step) {
+        let is_next = copy.link.previous <= self.position_in(&copy.room);
+        if self.advance(&copy.room, copy.link, is_next && !readers.is_empty(), step) {
             let id = copy.link.id;
             let mut wrapper = copy.wrapper();
             archive::stamp(&mut wrapper, &self.address, Some(id));
@@ -378,17 +480,31 @@ impl Session {
             if id > self.last_archive_id && !archive::is_ahead(id, step.date) {
                 self.commit(Change::Archived(id), step);
             }
+
+            // The wrapper waits in the offline store if older messages do.
+            let before = self.offline.id_last();
             self.deliver_to_sessions(readers.clone(), &wrapper, step);
+            if self.offline.id_last() != before {
+                let stored = (self.offline.id_last(), (copy.link.previous, id));
+                self.note_wrappers(&copy.room, vec![stored], step);
+            }
         }
         readers
     }
 
-    /// A limit has refused this message. Returns `true` if it is a copy, whose message the account
-    /// reads later.
+    /// A limit has refused this message. If it is from a subscribed room, the account reads it
+    /// later. Returns `true` for a copy, which needs no error.
     pub(super) fn defer_room_copy(&mut self, message: &Stanza, step: &mut Step<'_, Self>) -> bool {
-        SubscriberCopy::of(message, step.options)
-            .map(|copy| self.note_missed(&copy.room, copy.link.id, step))
-            .is_some()
+        if let Some(copy) = SubscriberCopy::of(message, step.options) {
+            self.note_missed(&copy.room, copy.link.id, step);
+            return true;
+        }
+
+        // The room's notice follows, and says that the occupant has the message.
+        if let Some((room, id)) = self.room_message(message) {
+            self.transient().value::<Refused>().0.insert(room, id);
+        }
+        false
     }
 
     /// Delivers an event for [present clients](mucsub::is_live_event).
@@ -404,9 +520,9 @@ impl Session {
 
     /// The first client takes messages, so each room can have some that the account has skipped.
     pub(super) fn begin_catching_up(&mut self, step: &mut Step<'_, Self>) {
-        let rooms = self.room_records().filter(|(room, it)| {
-            !it.ends_by(it.position) && !step.features.hides_presence(self, room)
-        });
+        let rooms = self
+            .room_records()
+            .filter(|(_, it)| !it.ends_by(it.position));
         let rooms: Vec<_> = rooms.map(|(room, _)| room.clone()).collect();
         if !rooms.is_empty() {
             self.note_progress(&Progress::Begun(rooms), step);
@@ -449,8 +565,19 @@ impl Session {
         self.note_progress(&asked, step);
     }
 
-    /// Handles a room's answer to `catch_up`. Returns `false` for other stanzas.
+    /// Handles a room's answer about missed messages. Returns `false` for other stanzas.
     pub fn take_missed_messages(&mut self, answer: &Stanza, step: &mut Step<'_, Self>) -> bool {
+        self.finish_skipping(answer, step) || self.finish_read(answer, true, step)
+    }
+
+    /// Handles a room's answer to `catch_up`. Unless its messages are wanted, the account skips
+    /// all that the room has. Returns `false` for other stanzas.
+    pub(super) fn finish_read(
+        &mut self,
+        answer: &Stanza,
+        is_wanted: bool,
+        step: &mut Step<'_, Self>,
+    ) -> bool {
         let is_answer = matches!(answer.kind, Kind::Iq(IqType::Result | IqType::Error))
             && answer.to.as_ref().is_some_and(Jid::is_bare);
         let from = answer.from.as_ref().filter(|it| is_answer && it.is_bare());
@@ -467,13 +594,17 @@ impl Session {
         let is_last = number.parse::<u64>().ok() == Some(read.number);
         let error = answer.child("error", ns::CLIENT).filter(|_| is_last);
         let has_more = match (mucsub::unpack::<Batch>(answer, "batch"), error) {
+            (Some(batch), _) if !is_wanted => {
+                self.take_ids(&room, (0, batch.end), step);
+                false
+            }
             (Some(batch), _) => self.take_batch(&room, batch, read.missed, step),
             (None, Some(error)) if error.attr("type") == Some("wait") => return true,
             (None, Some(error)) if error.has_child("item-not-found", ns::STANZAS) => {
                 self.set_room(&room, None, step);
                 false
             }
-            // A rule or a block stops the room. The position stays.
+            // A rule stops the room. The position stays.
             (None, _) => false,
         };
         if is_last {
@@ -490,105 +621,42 @@ impl Session {
         missed: u64,
         step: &mut Step<'_, Self>,
     ) -> bool {
-        let Some(old) = self.room_record(room) else {
+        let Some(old) = self.room_record(room).cloned() else {
             return false;
         };
-        let position = old.position;
-        // The position has returned since the request: see `return_to_rooms`.
-        if batch.after > position {
+        // The position has returned since the request: see `returned_messages.rs`.
+        if batch.after > old.position {
             return true;
         }
+        let is_active = matches!(batch.status, Status::Active { .. });
         if old.subscription.is_none() && old.end.is_none() {
             self.follow_status(room, batch.status, step);
         }
 
-        for message in batch.messages.iter().filter(|it| it.id > position) {
-            if let Ok(mut wrapper) = Stanza::parse(message.xml.as_bytes()) {
+        let mut stored = Vec::new();
+        let mut previous = old.position;
+        for message in &batch.messages {
+            if !old.has_taken(message.id)
+                && let Ok(mut wrapper) = Stanza::parse(message.xml.as_bytes())
+            {
                 archive::stamp(&mut wrapper, &self.address, Some(message.id));
                 let domain = self.address.domain().as_str();
                 wrapper.push(&delay(domain, message.at, Some("Offline Storage")));
-                self.append_offline(wrapper, None, step);
+                let offline_id = self.append_offline(wrapper, None, step);
+                stored.push((offline_id, (previous, message.id)));
             }
+            previous = previous.max(message.id);
+        }
+        // Without a subscription, the room can end before the account reads it again.
+        if is_active {
+            self.note_wrappers(room, stored, step);
+        } else {
+            self.forget_wrappers(|_, of| of == room, step);
         }
 
-        let position = position.max(batch.next.unwrap_or(batch.end));
-        self.set_position(room, position, step);
-        if self
-            .room_record(room)
-            .is_some_and(|it| it.ends_by(position))
-        {
-            self.release_room(room, position, step);
-        }
+        self.take_ids(room, (0, batch.next.unwrap_or(batch.end)), step);
         self.deliver_offline(step);
-        batch.next.is_some() || missed > position
-    }
-
-    /// Takes the newest messages of each room out of the queue of an ended session, and moves the
-    /// positions back. So the account keeps no text that the room could remove meanwhile, and an
-    /// occupant's messages do not end with its session.
-    pub(super) fn return_to_rooms(
-        &mut self,
-        queue: &mut Vec<UnackedStanza>,
-        step: &mut Step<'_, Self>,
-    ) {
-        if self.room_records().next().is_none() {
-            return;
-        }
-
-        let mut first_ids = BTreeMap::new();
-        let mut complete = BTreeSet::new();
-        let returns = |queued: &mut UnackedStanza| {
-            let Some((room, id, position)) = self.taken_message(&queued.stanza) else {
-                return false;
-            };
-            let is_inside = |client: &Resource| {
-                let mut rooms = client.directed.iter();
-                rooms.any(|it| it.as_bare_str() == room.as_str())
-            };
-            let is_needed = match queued.stanza.kind {
-                Kind::Message(MessageType::Groupchat) => !self.resources.iter().any(is_inside),
-                _ => self.needs_redelivery(queued),
-            };
-
-            // A client has a later message, so the position must stay behind that one.
-            let is_last = id == position || first_ids.contains_key(&room);
-            if !is_needed || !is_last || complete.contains(&room) {
-                complete.insert(room);
-                return false;
-            }
-            first_ids.insert(room, id);
-            true
-        };
-        queue.reverse();
-        queue.extract_if(.., returns).for_each(drop);
-        queue.reverse();
-
-        for (room, id) in first_ids {
-            self.set_position(&room, id.saturating_sub(1), step);
-            self.note_missed(&room, id, step);
-        }
-    }
-
-    /// The room, the id and the room's position, if the position has passed this wrapper or this
-    /// message to an occupant.
-    fn taken_message(&self, stanza: &Stanza) -> Option<(BareJid, u64, u64)> {
-        let room = stanza.from.as_ref()?.to_bare();
-        // The room of a former subscription can end at any time.
-        let position = self
-            .room_record(&room)
-            .filter(|it| it.end.is_none())?
-            .position;
-        let id = match stanza.kind {
-            // A new occupant's history is older than the position.
-            Kind::Message(MessageType::Groupchat) if !classify(stanza).is_room_history() => {
-                archive::id_in(stanza, &room)?
-            }
-            // An ordinary wrapper has another id in the account's archive.
-            Kind::Message(MessageType::Normal) => archive::id_in(stanza, &self.address)
-                .filter(|id| stanza.id.as_deref() == Some(&id.to_string()))?,
-            _ => return None,
-        };
-        (id <= position).then_some((room, id, position))
+        batch.next.is_some() || missed > self.position_in(room)
     }
 }
 

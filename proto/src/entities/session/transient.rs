@@ -135,6 +135,7 @@ impl Session {
         // unacknowledged stanzas has overflowed in this step end.
         self.deliver_unwritten(step);
         self.end_overflowing(step);
+        self.return_stored_wrappers(step);
         self.catch_up(step);
         self.charge_fanout(&step.out.effects[first..], step);
 

@@ -52,6 +52,7 @@ fn of_account(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError>
     if let Some(room) = iq.from.as_ref().filter(is_room).map(Jid::to_bare) {
         cx.session
             .erase_queued(|message| is_archived_by(&room, message), cx.step);
+        cx.session.erase_stored_wrappers(&room, cx.step);
         return Ok(IqAnswer::Result(None));
     }
 

@@ -1,8 +1,10 @@
 //! Tests of MucSub, and their common steps. Juliet owns the room, and is in it.
 
 mod archive;
+mod blocks;
 mod delivery;
 mod requests;
+mod unconfirmed;
 
 use muster_proto::stanza::Stanza;
 use muster_proto::{mucsub, ns};
@@ -12,6 +14,7 @@ use crate::testing::{Client, World, new_world};
 const HALL: &str = "hall@conference.capulet.lit";
 const ROMEO: &str = "romeo@montague.lit";
 const NURSE: &str = "nurse@capulet.lit";
+const RETRACTION: &str = "<retract xmlns='urn:xmpp:message-retract:1' id='Oops'/>";
 
 struct Hall {
     world: World,

@@ -6,8 +6,6 @@ use muster_proto::hooks::FEATURES;
 use super::*;
 use crate::account::push::tests::accept;
 
-const RETRACTION: &str = "<retract xmlns='urn:xmpp:message-retract:1' id='Oops'/>";
-
 fn numbers(count: usize) -> Vec<String> {
     (0..count).map(|it| it.to_string()).collect()
 }

@@ -1,0 +1,118 @@
+//! Messages that a client gets out of order, or does not confirm.
+
+use jid::{BareJid, Jid};
+use muster_proto::session::offline::OFFLINE;
+use muster_proto::stanza::IqType;
+use muster_proto::store::Page;
+use muster_proto::xml::el;
+
+use super::*;
+
+impl Hall {
+    /// A client of Romeo with stream management that is not yet available.
+    fn managed_romeo(&mut self) -> Client {
+        let romeo = self.world.bind("romeo@montague.lit/phone");
+        self.world.enables(romeo, true, None);
+        romeo
+    }
+
+    /// Whether Romeo's account has this text, in memory or in the store.
+    fn romeo_keeps(&self, text: &str) -> bool {
+        let state = serde_json::to_string(self.world.session(ROMEO).unwrap()).unwrap();
+        let account = BareJid::new(ROMEO).unwrap();
+        let page = Page {
+            limit: 10,
+            ..Page::default()
+        };
+        let stored = self.world.store.select(OFFLINE.raw().page(&account, page));
+        state.contains(text)
+            || stored
+                .iter()
+                .any(|it| String::from_utf8_lossy(&it.1).contains(text))
+    }
+}
+
+#[test]
+fn an_occupant_who_is_behind_gets_each_message_once() {
+    let mut hall = Hall::new();
+    hall.offline_romeo();
+    let romeo = hall.world.bind("romeo@montague.lit/phone");
+    for missed in ["One", "Two"] {
+        hall.writes(missed);
+        hall.joins(romeo, "romeo");
+        hall.writes("Plain");
+        assert_has(&hall.heard(romeo), &["<body>Plain"]);
+        hall.leaves(romeo, "romeo");
+    }
+
+    hall.world.says(romeo, "<presence/>");
+    hall.writes("Three");
+    assert_eq!(hall.texts(romeo), ["One", "Two", "Three"]);
+    hall.world.closes(romeo);
+    assert!(hall.fetches(ROMEO).is_empty());
+}
+
+#[test]
+fn an_occupant_who_is_behind_loses_no_unacknowledged_message() {
+    for catches_up in [false, true] {
+        let mut hall = Hall::new();
+        hall.offline_romeo();
+        hall.writes("Missed");
+        let romeo = hall.managed_romeo();
+        hall.joins(romeo, "romeo");
+        hall.writes("Plain");
+        if catches_up {
+            hall.world.says(romeo, "<presence/>");
+            assert_eq!(hall.texts(romeo), ["Missed"]);
+        }
+
+        hall.world.closes(romeo);
+        assert_eq!(hall.fetches(ROMEO), ["Missed", "Plain"], "{catches_up}");
+        assert!(hall.fetches(ROMEO).is_empty());
+    }
+}
+
+#[test]
+fn a_retraction_reaches_the_missed_messages_that_a_session_has_not_acknowledged() {
+    let mut hall = Hall::new();
+    hall.offline_romeo();
+    for text in ["Read", "One", "Oops", "Two"] {
+        hall.writes(text);
+    }
+
+    let romeo = hall.managed_romeo();
+    hall.world.says(romeo, "<presence/>");
+    let heard = hall.world.hears(romeo);
+    assert_eq!(texts(&heard), ["Read", "One", "Oops", "Two"]);
+    let first = heard.iter().position(|it| mucsub::unwrap(it).is_some());
+    let count = u32::try_from(first.unwrap() + 1).unwrap();
+    hall.world.acks(romeo, count);
+    hall.world.closes(romeo);
+
+    hall.sends(hall.juliet, RETRACTION);
+    assert_eq!(hall.fetches(ROMEO), ["One", "Two"]);
+    assert!(hall.fetches(ROMEO).is_empty());
+}
+
+#[test]
+fn an_erasure_reaches_the_disconnected_client_of_a_present_or_former_subscriber() {
+    for is_former in [false, true] {
+        let mut hall = Hall::new();
+        hall.offline_romeo();
+        if !is_former {
+            hall.writes("Secret");
+        }
+        let romeo = hall.managed_romeo();
+        hall.world.says(romeo, "<presence/>");
+        hall.world.leaves(romeo);
+        if is_former {
+            hall.writes("Secret");
+            hall.unsubscribes(hall.juliet, &format!("jid='{ROMEO}'"));
+        }
+        assert!(hall.romeo_keeps("<body>Secret"));
+
+        let erase = Stanza::iq(IqType::Set, "e", Some(&el("erase", ns::INSPECTION)));
+        hall.world.node_asks(erase.with_to(Jid::new(HALL).unwrap()));
+        assert!(!hall.romeo_keeps("<body>Secret"), "former: {is_former}");
+    }
+}
