@@ -24,6 +24,7 @@ pub const ALLOW_FIELD: &str = "allow_subscription";
 const NODE_PREFIX: &str = "urn:xmpp:mucsub:nodes:";
 /// The start of the element that makes a message a member copy.
 const COPY_TAG: &[u8] = b"<member xmlns='urn:muster:conversations'";
+const LAST_TAG: &[u8] = b"<last xmlns='urn:muster:mucsub'";
 const PASSED_TAG: &[u8] = b"<passed xmlns='urn:muster:mucsub'";
 const STATUS_TAG: &[u8] = b"<status xmlns='urn:muster:mucsub'";
 
@@ -397,6 +398,23 @@ pub(crate) struct Batch {
     /// The id behind which the next read continues. `None`: the range has no further messages.
     pub(crate) next: Option<u64>,
     pub(crate) messages: Vec<Wrapped>,
+}
+
+impl Batch {
+    /// Sends the batch unasked, because the room is being destroyed. Many accounts share it, so
+    /// neither it nor its wrappers have a receiver.
+    pub(crate) fn last_notice(&self, room: &BareJid) -> Stanza {
+        Stanza::message(MessageType::Normal)
+            .with_from(room.clone())
+            .with(&pack("last", self))
+    }
+
+    /// Reads [`Batch::last_notice`].
+    pub(crate) fn of_last_notice(stanza: &Stanza) -> Option<Self> {
+        let is_notice =
+            stanza.kind == Kind::Message(MessageType::Normal) && stanza.inner.starts_with(LAST_TAG);
+        is_notice.then(|| unpack(stanza, "last"))?
+    }
 }
 
 /// An archived message for one subscriber.

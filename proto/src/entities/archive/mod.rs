@@ -7,6 +7,8 @@ mod retention;
 mod search;
 mod with;
 
+use std::collections::BTreeSet;
+
 use jid::{BareJid, Jid};
 use minidom::Element;
 
@@ -19,6 +21,7 @@ pub use full_text::search_words;
 pub use metadata::{metadata, metadata_element};
 pub(crate) use retention::check_limits;
 pub use retention::{ARCHIVE_SIZE, CHECKED_EVERY, StoredSize, enforce_limits};
+pub(crate) use search::room_unavailable;
 pub use search::{ArchiveQuery, LongSearch, SENDER_ID, form, result};
 
 /// The cost of a read from an archive, in points of `limits.work_per_minute_max`.
@@ -28,6 +31,9 @@ const BYTES_PER_POINT: usize = 64 * 1024;
 
 /// Archived messages as XML with their ids, oldest first.
 pub type Entries = Vec<(u64, Vec<u8>)>;
+
+/// A page with the messages of rooms, and the rooms whose messages it can lack.
+pub type Merged = (Entries, BTreeSet<BareJid>);
 
 /// A machine that has an archive.
 pub trait Archiving: Machine {
@@ -64,9 +70,9 @@ pub trait Archiving: Machine {
         _rooms: Vec<BareJid>,
         (_, entries): (Page, Entries),
         step: &mut Step<'_, Self>,
-        then: Then<Self, Result<Entries, StanzaError>>,
+        then: Then<Self, Result<Merged, StanzaError>>,
     ) {
-        then(self, Ok(entries), step);
+        then(self, Ok((entries, BTreeSet::new())), step);
     }
 
     /// Checks at the end of a query that its sender still has access.

@@ -61,6 +61,8 @@ pub struct ArchiveQuery {
     sender_id: Option<String>,
     /// See [`Archiving::merged_rooms`].
     rooms: Vec<BareJid>,
+    /// `false`: the result can lack the messages of a room.
+    is_stable: bool,
     /// Only entries with higher ids.
     after: Option<u64>,
     /// Only entries with lower ids.
@@ -169,6 +171,7 @@ impl ArchiveQuery {
             words: None,
             sender_id: None,
             rooms: vec![],
+            is_stable: true,
             after: None,
             before: None,
             dates: None,
@@ -388,20 +391,39 @@ impl ArchiveQuery {
             newest: false,
         };
         let own = M::log().page(&self.key.owner, page.clone());
-        self.read_merged(
-            (page, own),
-            machine,
-            step,
-            move |mut this, mut entries, machine, step| {
-                if entries.is_empty() {
-                    return step.refuse(&this.iq, unknown_id(&id.to_string()));
-                }
-                if this.ids.contains(&id) {
-                    this.found.append(&mut entries);
-                }
-                this.run(machine, step);
-            },
-        );
+        machine.read(own, step, move |machine, reply, step| match reply {
+            // The id only limits the page, so no room need be asked for it.
+            Ok(entries) if !entries.is_empty() && !self.ids.contains(&id) => {
+                self.run(machine, step)
+            }
+            Ok(entries) => self.merge(
+                (page, entries),
+                machine,
+                step,
+                move |this, entries, machine, step| this.take_required(id, entries, machine, step),
+            ),
+            Err(error) => step.refuse(&self.iq, store_error(&error)),
+        });
+    }
+
+    /// Continues with the entries that have a required id.
+    fn take_required<M: Archiving>(
+        mut self,
+        id: u64,
+        mut entries: Entries,
+        machine: &mut M,
+        step: &mut Step<'_, M>,
+    ) {
+        if entries.is_empty() && self.is_stable {
+            return step.refuse(&self.iq, unknown_id(&id.to_string()));
+        } else if entries.is_empty() {
+            return step.refuse(&self.iq, room_unavailable());
+        }
+
+        if self.ids.contains(&id) {
+            self.found.append(&mut entries);
+        }
+        self.run(machine, step);
     }
 
     /// Reads a page with the query `own`, adds the messages of rooms, and continues. A failure
@@ -414,18 +436,45 @@ impl ArchiveQuery {
         then: impl FnOnce(Self, Entries, &mut M, &mut Step<'_, M>) + Send + 'static,
     ) {
         machine.read(own, step, move |machine, reply, step| match reply {
-            Ok(entries) if self.rooms.is_empty() => then(self, entries, machine, step),
-            Ok(entries) => machine.merge(
-                self.rooms.clone(),
-                (page, entries),
-                step,
-                Box::new(move |machine, merged, step| match merged {
-                    Ok(entries) => then(self, entries, machine, step),
-                    Err(error) => step.refuse(&self.iq, error),
-                }),
-            ),
+            Ok(entries) => self.merge((page, entries), machine, step, then),
             Err(error) => step.refuse(&self.iq, store_error(&error)),
         });
+    }
+
+    /// Adds the messages of rooms to a page, and continues. An unreachable room is not asked again.
+    fn merge<M: Archiving>(
+        mut self,
+        (page, entries): (Page, Entries),
+        machine: &mut M,
+        step: &mut Step<'_, M>,
+        then: impl FnOnce(Self, Entries, &mut M, &mut Step<'_, M>) + Send + 'static,
+    ) {
+        if self.rooms.is_empty() {
+            return then(self, entries, machine, step);
+        }
+
+        machine.merge(
+            self.rooms.clone(),
+            (page, entries),
+            step,
+            Box::new(move |machine, merged, step| match merged {
+                // The query is only for that room.
+                Ok((_, missing)) if !missing.is_empty() && self.with.is_some() => {
+                    step.refuse(&self.iq, room_unavailable())
+                }
+                Ok((entries, missing)) => {
+                    self.is_stable &= missing.is_empty();
+                    self.rooms.retain(|it| !missing.contains(it));
+                    then(self, entries, machine, step);
+                }
+                Err(error) => step.refuse(&self.iq, error),
+            }),
+        );
+    }
+
+    /// The end of a result. With `stable='false'`, a client knows that it must ask again.
+    fn fin(&self) -> Element {
+        el("fin", ns::MAM).with_some("stable", (!self.is_stable).then_some("false"))
     }
 
     /// Answers with those of the requested entries that match the other filters. Their page is
@@ -563,7 +612,7 @@ impl ArchiveQuery {
 
     fn count_result(&self, count: u64) -> Stanza {
         let set = el("set", ns::RSM).child(el("count", ns::RSM).text_of(count.to_string()));
-        self.iq.result(Some(&el("fin", ns::MAM).child(set)))
+        self.iq.result(Some(&self.fin().child(set)))
     }
 
     fn read<M: Archiving>(self, machine: &mut M, step: &mut Step<'_, M>) {
@@ -701,7 +750,8 @@ impl ArchiveQuery {
         let set = el("set", ns::RSM)
             .children_of(id(ids.first(), "first"))
             .children_of(id(ids.last(), "last"));
-        let fin = el("fin", ns::MAM)
+        let fin = self
+            .fin()
             .with_some("complete", complete.then_some("true"))
             .child(set);
         if self.flip {
@@ -796,6 +846,13 @@ pub fn result(archive: &str, id: u64, mut message: Option<Element>) -> Element {
 fn still_running() -> StanzaError {
     Condition::ResourceConstraint
         .text("Your previous search is still running. Please wait until it ends.")
+        .of_type(ErrorType::Wait)
+}
+
+/// The error of a query that needs the messages of an unreachable room.
+pub(crate) fn room_unavailable() -> StanzaError {
+    Condition::ResourceConstraint
+        .text("A room has not answered. Please repeat the query.")
         .of_type(ErrorType::Wait)
 }
 

@@ -69,6 +69,7 @@ mod site_repair;
 mod store_requests;
 mod stored_names;
 mod subscriber_events;
+mod subscriber_handover;
 mod subscriber_reads;
 mod subscribers;
 mod subscribing;

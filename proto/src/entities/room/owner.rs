@@ -24,12 +24,14 @@ use super::pending_broadcasts::OccupantUpdate;
 use super::permissions::{fits_lists, keeps_an_owner};
 use super::register::revocations;
 use super::settings::Settings;
+use super::subscriber_handover::LastMessages;
 use super::{Change, Room, Stage};
 use crate::entities::hooks::{FeatureChange, RoomEvent, State};
 use crate::entities::machine::{Env, Machine, Step};
 use crate::form::{Field, FieldKind, Form, FormKind};
 use crate::model::archive::{HELD, HISTORY, RemainsScan};
 use crate::model::authorization::Requester;
+use crate::model::domains::DomainState;
 use crate::ns;
 use crate::stanza::{Condition, Stanza, StanzaError};
 use crate::store::Write;
@@ -99,9 +101,7 @@ impl Room {
 
         if let Some(destroy) = query.get_child("destroy", ns::MUC_OWNER) {
             return match destroy_element(destroy) {
-                Ok(destroy_element) => {
-                    self.destroy(iq, destroy_element, RemainsScan::default(), step)
-                }
+                Ok(destroy_element) => self.destroy(iq, destroy_element, step),
                 Err(error) => step.refuse(&iq, error),
             };
         }
@@ -109,12 +109,9 @@ impl Room {
         match Form::inside(&query) {
             Ok(Some(form)) => match form.kind {
                 FormKind::Submit => self.configure(iq, &form, user, step),
-                FormKind::Cancel if self.stage() == Stage::Locked => self.destroy(
-                    iq,
-                    el("destroy", ns::MUC_USER),
-                    RemainsScan::default(),
-                    step,
-                ),
+                FormKind::Cancel if self.stage() == Stage::Locked => {
+                    self.destroy(iq, el("destroy", ns::MUC_USER), step)
+                }
                 FormKind::Cancel => step.route(iq.result(None)),
                 FormKind::Form | FormKind::Result => {
                     step.refuse(&iq, malformed("the form is not submitted"))
@@ -337,15 +334,40 @@ impl Room {
         self.announce(updates, step);
     }
 
+    /// Whether a destruction also erases the messages that wait for users. The last messages of an
+    /// owner still arrive. So do those in a room with subscribers, which an app's backend destroys.
+    fn is_erasure(&self, iq: &Stanza, env: &Env<'_>) -> bool {
+        let domain = env.options.conference(self.address.domain().as_str());
+        self.is_destruction_by_admin(iq, env)
+            && (self.subscriber_records().next().is_none()
+                || self.findings.is_damaged
+                || domain.is_none_or(|it| it.state == DomainState::Removing))
+    }
+
+    /// Begins the destruction. Subscribers get their missed messages, unless it is an erasure.
+    fn destroy(&mut self, iq: Stanza, destroy_element: Element, step: &mut Step<'_, Self>) {
+        let scan = RemainsScan::default();
+        let last = self.last_messages(step);
+        if last.is_none() || self.is_erasure(&iq, step) {
+            return self.continue_destruction(iq, destroy_element, scan, None, step);
+        }
+
+        // The store can still lack the newest messages.
+        self.flush_before_change(iq, step, move |room, iq, step| {
+            room.continue_destruction(iq, destroy_element, scan, last, step);
+        });
+    }
+
     /// Removes the room from the store, and then tells the occupants and ends the room (§10.9). A
     /// legal hold prevents this, except for a locked room, which is not stored yet.
     ///
-    /// A persistent room first completes `scan`, for the record of its removal.
-    fn destroy(
+    /// A persistent room first completes `scan`, for the record of its removal and for `last`.
+    fn continue_destruction(
         &mut self,
         iq: Stanza,
         destroy_element: Element,
         mut scan: RemainsScan,
+        mut last: Option<LastMessages>,
         step: &mut Step<'_, Self>,
     ) {
         if self.stage() != Stage::Locked && step.options.is_held(&self.address) {
@@ -357,13 +379,22 @@ impl Room {
         {
             return self.query_before_change(page, iq, step, move |room, reply, iq, step| {
                 match reply {
-                    Ok(entries) => scan.add(&entries),
+                    Ok(entries) => {
+                        scan.add(&entries);
+                        if let Some(last) = &mut last {
+                            last.extend(entries);
+                        }
+                    }
                     Err(error) => {
                         return step.refuse(&iq, crate::entities::machine::store_error(&error));
                     }
                 }
-                room.destroy(iq, destroy_element, scan, step);
+                room.continue_destruction(iq, destroy_element, scan, last, step);
             });
+        }
+
+        if let Some(last) = last {
+            self.hand_over(last, step);
         }
 
         let writes = if self.config.persistent {
@@ -375,9 +406,10 @@ impl Room {
         };
 
         self.store_then(writes, iq, step, move |room, iq, step| {
-            // The last messages of a room owner still reach the occupants.
-            if room.is_destruction_by_admin(iq, step) {
+            if room.is_erasure(iq, step) {
                 room.erase_at_occupants(step);
+            } else {
+                room.hand_over_history(step);
             }
 
             let notice = Notice {

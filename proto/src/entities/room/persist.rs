@@ -263,6 +263,26 @@ impl Room {
         step.serve(running, |step| step.query(query, answered));
     }
 
+    /// Continues when the store has all earlier writes. Later changes wait meanwhile.
+    pub(super) fn flush_before_change<F>(
+        &mut self,
+        request: Stanza,
+        step: &mut Step<'_, Self>,
+        then: F,
+    ) where
+        F: FnOnce(&mut Self, Stanza, &mut Step<'_, Self>) + Send + 'static,
+    {
+        self.writing.begin_change();
+        let running = step.running(&request);
+
+        let flushed = move |room: &mut Self, step: &mut Step<'_, Self>| {
+            room.writing.end_change();
+            then(room, request, step);
+            room.catch_up(step);
+        };
+        step.serve(running, |step| step.persist_then(vec![], flushed));
+    }
+
     /// Sends a query to the store without blocking later changes.
     pub(super) fn query_in_background<F>(
         &mut self,

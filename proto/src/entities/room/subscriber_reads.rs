@@ -2,6 +2,7 @@
 //! it has missed, and those for a query of the user's archive.
 
 use jid::{BareJid, Jid};
+use minidom::Element;
 
 use super::Room;
 use super::affiliations::Affiliation;
@@ -18,9 +19,28 @@ use crate::stanza::{Condition, ErrorType, Stanza, StanzaError};
 use crate::store::Page;
 
 /// The number of messages in one answer.
-const BATCH_MAX: usize = 100;
+pub(super) const BATCH_MAX: usize = 100;
 /// An answer ends when its messages have so many bytes.
-const BATCH_BYTES_MAX: usize = 256 * 1024;
+pub(super) const BATCH_BYTES_MAX: usize = 256 * 1024;
+
+/// An entry of the archive, with the parts that decide who gets it.
+pub(super) struct Parsed {
+    entry: HistoryEntry,
+    node: Node,
+    x: Option<Element>,
+    is_tombstone: bool,
+}
+
+impl Parsed {
+    /// The item of a [`Batch`] with this wrapper of the entry.
+    pub(super) fn item(&self, wrapper: &Stanza) -> Option<Wrapped> {
+        Some(Wrapped {
+            id: self.entry.id,
+            at: self.entry.at,
+            xml: String::from_utf8(wrapper.to_xml()).ok()?,
+        })
+    }
+}
 
 /// A read that is in progress.
 struct Reading {
@@ -149,7 +169,14 @@ impl Room {
             _ => page.before.map(|id| id - 1),
         };
 
-        let wrap = |(id, xml): &(u64, Vec<u8>)| self.wrapped(*id, xml, &reading, record, step);
+        let user = &reading.user;
+        let wrap = |(id, xml): &(u64, Vec<u8>)| {
+            let parsed = self.parse_entry(*id, xml);
+            let parsed =
+                parsed.filter(|it| self.gives_entry(it, (user, record), &reading.request, step))?;
+            let wrapper = self.wrap_entry(&parsed, self.knows_authors(user));
+            parsed.item(&mucsub::addressed(&wrapper, user))
+        };
         let batch = Batch {
             status: record.status(reading.end),
             after: reading.request.after.unwrap_or(0),
@@ -165,51 +192,62 @@ impl Room {
         step.route(result);
     }
 
-    /// An entry of the archive as the user would have got it. `None`: the user does not get it.
-    fn wrapped(
-        &self,
-        id: u64,
-        xml: &[u8],
-        Reading { user, request, .. }: &Reading,
-        record: &Subscriber,
-        env: &Env<'_>,
-    ) -> Option<Wrapped> {
+    /// Parses an entry of the archive. `None`: it is damaged.
+    pub(super) fn parse_entry(&self, id: u64, xml: &[u8]) -> Option<Parsed> {
         let entry = HistoryEntry {
             id,
             at: imported::date_of(id, xml, self.address.as_str()),
             stanza: codecs::stanza(&HISTORY, &self.address, id, xml)?,
         };
-        let node = Node::of(&entry.stanza);
-        let x = entry.stanza.child("x", ns::MUC_USER);
-        if !record.covers(id, node)
-            || self.imported_until(record, request).is_some()
-                && imported::has_date(&entry.stanza, &self.address)
-            || self.hides_message(|| x.clone(), user, env)
-            || request.is_delivery && is_tombstone(xml)
-        {
-            return None;
-        }
+        Some(Parsed {
+            node: Node::of(&entry.stanza),
+            x: entry.stanza.child("x", ns::MUC_USER),
+            is_tombstone: is_tombstone(xml),
+            entry,
+        })
+    }
 
+    /// Whether a subscriber gets an entry for this request.
+    pub(super) fn gives_entry(
+        &self,
+        parsed: &Parsed,
+        (user, record): (&BareJid, &Subscriber),
+        request: &Read,
+        env: &Env<'_>,
+    ) -> bool {
+        let HistoryEntry { id, stanza, .. } = &parsed.entry;
+        let is_imported = |until| *id <= until || imported::has_date(stanza, &self.address);
+        let is_hidden = !record.covers(*id, parsed.node)
+            || self
+                .imported_until(record, request)
+                .is_some_and(is_imported)
+            || self.hides_message(|| parsed.x.clone(), user, env)
+            || request.is_delivery && parsed.is_tombstone;
+        !is_hidden
+    }
+
+    /// Whether a subscriber may know the authors of an anonymous room.
+    pub(super) fn knows_authors(&self, user: &BareJid) -> bool {
+        self.own_affiliation(user) >= Affiliation::Admin
+    }
+
+    /// An entry as a subscriber would have got it, but without a receiver.
+    pub(super) fn wrap_entry(&self, parsed: &Parsed, knows_authors: bool) -> Stanza {
+        let Parsed { entry, node, x, .. } = parsed;
         let message = entry.as_sent(&self.address, self.config.is_anonymous());
-        let wrapper = mucsub::wrap(&self.address, node, &id.to_string(), &message.to_xml());
-        let mut wrapper = mucsub::addressed(&wrapper, user);
+        let id = entry.id.to_string();
+        let mut wrapper = mucsub::wrap(&self.address, *node, &id, &message.to_xml());
 
         // The user's blocks apply to a real address only if the user may know it.
         let was_anonymous = x
             .as_ref()
             .is_some_and(|x| x.has_child("status", ns::MUC_USER));
-        let is_known = self.own_affiliation(user) >= Affiliation::Admin
-            || !was_anonymous && !self.config.is_anonymous();
+        let is_known = knows_authors || !was_anonymous && !self.config.is_anonymous();
         let item = x.as_ref().and_then(|x| x.get_child("item", ns::MUC_USER));
         let real = item.and_then(|it| Jid::stored(it.attr("jid")?).ok());
         for author in message.from.iter().chain(real.iter().filter(|_| is_known)) {
             author::add(&mut wrapper, author);
         }
-
-        Some(Wrapped {
-            id,
-            at: entry.at,
-            xml: String::from_utf8(wrapper.to_xml()).ok()?,
-        })
+        wrapper
     }
 }

@@ -2,7 +2,7 @@
 
 use jid::{BareJid, Jid};
 
-use crate::entities::archive::{Archiving, Entries, LongSearch, reading_points};
+use crate::entities::archive::{Archiving, Entries, LongSearch, Merged, reading_points};
 use crate::entities::machine::{Env, Step, Then};
 use crate::entities::session::Session;
 use crate::model::archive::ARCHIVE;
@@ -41,7 +41,7 @@ impl Archiving for Session {
         rooms: Vec<BareJid>,
         own: (Page, Entries),
         step: &mut Step<'_, Self>,
-        then: Then<Self, Result<Entries, StanzaError>>,
+        then: Then<Self, Result<Merged, StanzaError>>,
     ) {
         self.merge_rooms(rooms, own, step, then);
     }

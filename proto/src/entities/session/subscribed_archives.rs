@@ -4,6 +4,7 @@
 //! Each room first gives a few messages. Only the rooms whose messages can still belong to the page
 //! are asked again, so a page costs little more than one request to each room.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,13 +12,14 @@ use jid::{BareJid, Jid};
 use parking_lot::Mutex;
 
 use super::Session;
-use crate::entities::archive::Entries;
+use crate::entities::archive::{Entries, Merged, room_unavailable};
 use crate::entities::hooks::Responder;
 use crate::entities::machine::{Env, Step, Then};
 use crate::model::archive::imported;
 use crate::model::mucsub::{self, Batch, Read};
+use crate::model::site::Location;
 use crate::ns;
-use crate::stanza::{Condition, ErrorType, IqType, Stanza, StanzaError};
+use crate::stanza::{IqType, Stanza, StanzaError};
 use crate::store::Page;
 
 /// The number of rooms that one query asks at a time.
@@ -33,8 +35,10 @@ struct Merge {
     entries: Entries,
     /// The rooms that can have further messages, each with its next request.
     rooms: Vec<(BareJid, Read)>,
+    /// The rooms that a repeated query would probably lack too.
+    missing: BTreeSet<BareJid>,
     has_failed: bool,
-    then: Then<Session, Result<Entries, StanzaError>>,
+    then: Then<Session, Result<Merged, StanzaError>>,
 }
 
 impl Merge {
@@ -59,15 +63,13 @@ impl Merge {
     fn run(mut self, session: &mut Session, step: &mut Step<'_, Session>) {
         // An incomplete page would make the client skip messages for good.
         if self.has_failed {
-            let text = "A room has not answered. Please repeat the query.";
-            let error = Condition::ResourceConstraint.text(text);
-            return (self.then)(session, Err(error.of_type(ErrorType::Wait)), step);
+            return (self.then)(session, Err(room_unavailable()), step);
         }
 
         self.trim();
         if self.rooms.is_empty() {
             self.entries.sort_by_key(|(id, _)| *id);
-            return (self.then)(session, Ok(self.entries), step);
+            return (self.then)(session, Ok((self.entries, self.missing)), step);
         }
 
         let count = self.rooms.len().min(ROOMS_AT_ONCE);
@@ -95,7 +97,33 @@ impl Merge {
         }
     }
 
-    /// Takes the answer of a room. A room that is gone or forbidden has no messages.
+    /// Handles an error or a missing answer. A room that is gone or forbidden has no messages.
+    fn fail(&mut self, room: BareJid, answer: Option<&Stanza>, env: &Env<'_>) {
+        let error = answer.and_then(|it| it.child("error", ns::CLIENT));
+        let has = |name: &str| {
+            error
+                .as_ref()
+                .is_some_and(|it| it.has_child(name, ns::STANZAS))
+        };
+        if has("item-not-found") || has("forbidden") {
+            return;
+        }
+
+        let is_temporary = error.is_none_or(|it| it.attr("type") == Some("wait"));
+        match env.options.location(&room) {
+            _ if !is_temporary => {}
+            // The link can stay cut for hours, and the other rooms there would time out too.
+            site @ Location::At(_) => {
+                let is_there = |it: &mut (BareJid, Read)| env.options.location(&it.0) == site;
+                let others = self.rooms.extract_if(.., is_there);
+                self.missing.extend(others.map(|it| it.0));
+            }
+            Location::Here | Location::Moving => self.has_failed = true,
+        }
+        self.missing.insert(room);
+    }
+
+    /// Takes the answer of a room.
     fn add(
         &mut self,
         (room, mut read): (BareJid, Read),
@@ -104,11 +132,7 @@ impl Merge {
         env: &Env<'_>,
     ) {
         let Some(batch) = answer.and_then(|it| mucsub::unpack::<Batch>(it, "batch")) else {
-            self.has_failed |= answer.is_none_or(|it| {
-                let error = it.child("error", ns::CLIENT);
-                error.is_some_and(|it| it.attr("type") == Some("wait"))
-            });
-            return;
+            return self.fail(room, answer, env);
         };
 
         for message in batch.messages {
@@ -150,6 +174,7 @@ impl Session {
         let rooms = self.room_records().filter(|(room, record)| {
             with.is_none_or(|with| with.as_str() == room.as_str())
                 && after.is_none_or(|after| !record.ends_by(after))
+                && env.options.conference(room.domain().as_str()).is_some()
                 && !env.features.hides_presence(self, room)
         });
         rooms.map(|(room, _)| room.clone()).collect()
@@ -161,7 +186,7 @@ impl Session {
         rooms: Vec<BareJid>,
         (page, entries): (Page, Entries),
         step: &mut Step<'_, Self>,
-        then: Then<Self, Result<Entries, StanzaError>>,
+        then: Then<Self, Result<Merged, StanzaError>>,
     ) {
         let share = 2 * page.limit / rooms.len().max(1);
         let read = Read {
@@ -172,6 +197,7 @@ impl Session {
             page,
             entries,
             rooms: rooms.into_iter().map(|it| (it, read.clone())).collect(),
+            missing: BTreeSet::new(),
             has_failed: false,
             then,
         };

@@ -565,8 +565,34 @@ impl Session {
         self.note_progress(&asked, step);
     }
 
-    /// Handles a room's answer about missed messages. Returns `false` for other stanzas.
+    /// Stores the missed messages of a room that is being destroyed. No client need take them soon,
+    /// so the limit of the offline store applies.
+    fn take_last_messages(&mut self, notice: &Stanza, mut batch: Batch, step: &mut Step<'_, Self>) {
+        let Some(room) = mucsub::sending_room(notice, step.options) else {
+            return;
+        };
+        let position = self.position_in(&room);
+        let is_full = self.offline.count() >= step.options.limits.offline_messages_max as u64;
+        if batch.end <= position || is_full {
+            return;
+        }
+
+        for message in batch.messages.iter_mut().filter(|it| it.id > position) {
+            if let Ok(wrapper) = Stanza::parse(message.xml.as_bytes()) {
+                let xml = mucsub::addressed(&wrapper, &self.address).to_xml();
+                message.xml = String::from_utf8_lossy(&xml).into_owned();
+            }
+        }
+        self.take_batch(&room, batch, 0, step);
+    }
+
+    /// Handles a room's answer about missed messages, or its last messages. Returns `false` for
+    /// other stanzas.
     pub fn take_missed_messages(&mut self, answer: &Stanza, step: &mut Step<'_, Self>) -> bool {
+        if let Some(batch) = Batch::of_last_notice(answer) {
+            self.take_last_messages(answer, batch, step);
+            return true;
+        }
         self.finish_skipping(answer, step) || self.finish_read(answer, true, step)
     }
 

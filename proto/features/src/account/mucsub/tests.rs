@@ -3,6 +3,7 @@
 mod archive;
 mod blocks;
 mod delivery;
+mod destruction;
 mod requests;
 mod unconfirmed;
 

@@ -1,9 +1,15 @@
 //! The messages of rooms in the subscriber's own archive, and subscriptions in exports.
 
+use muster_proto::archive::ARCHIVE;
 use muster_proto::export::Stored;
+use muster_proto::room::ROOM;
+use muster_proto::site::SiteId;
+use muster_proto::site::homes::{HomeRecord, HomeState};
+use muster_proto::store::Write;
 
 use super::*;
 use crate::account::export::{Receiver, contents};
+use crate::testing::{enable_sites, stanza};
 
 /// The ids and the texts of one page, and the answer.
 fn page(
@@ -180,6 +186,82 @@ fn a_banned_user_keeps_the_earlier_messages_but_no_retracted_text() {
     assert_eq!(found(&mut hall, romeo, &[]), ["Kept", ""]);
     let all = hall.says(romeo, &format!("<iq type='set' id='q'>{of_room}</iq>"));
     assert!(!all.contains("juliet@"), "the room is anonymous: {all}");
+}
+
+/// Romeo has one message in the room, and one in a chat.
+fn with_chat_and_room() -> (Hall, Client) {
+    let mut hall = Hall::new();
+    let romeo = hall.subscriber(ROMEO, "messages");
+    hall.says(
+        hall.juliet,
+        &format!("<message to='{ROMEO}' type='chat'><body>Chat</body></message>"),
+    );
+    hall.writes("Room");
+    (hall, romeo)
+}
+
+#[test]
+fn only_an_unreachable_room_of_another_site_leaves_a_page_that_is_not_stable() {
+    for is_elsewhere in [false, true] {
+        let (mut hall, romeo) = with_chat_and_room();
+        assert!(!page(&mut hall, romeo, &[], "").1.contains("stable"));
+        if is_elsewhere {
+            enable_sites(&hall.world.options);
+            let record = HomeRecord {
+                home: SiteId(1),
+                version: 1,
+                state: HomeState::Active,
+            };
+            hall.world.options.sites.homes().merge(HALL, record);
+        }
+
+        // The store fails after the account's read, and before that of the room.
+        hall.world.store_waits();
+        let query = format!("<iq type='set' id='q'><query xmlns='{}'/></iq>", ns::MAM);
+        hall.says(romeo, &query);
+        hall.world.store.is_unavailable = true;
+        hall.world.store_answers();
+
+        let expected: &[&str] = if is_elsewhere {
+            &["<body>Chat", "stable='false'"]
+        } else {
+            &["<resource-constraint"]
+        };
+        assert_has(&hall.heard(romeo), expected);
+    }
+}
+
+#[test]
+fn a_page_without_the_messages_of_a_damaged_room_is_not_stable() {
+    let (mut hall, romeo) = with_chat_and_room();
+    hall.world
+        .store
+        .persist(&[Write::Put(ROOM.key(HALL), b"damaged".to_vec())]);
+    hall.world.lose_silently(&|it| it.as_str() == HALL);
+
+    assert_eq!(found(&mut hall, romeo, &[]), ["Chat"]);
+    assert_has(&page(&mut hall, romeo, &[], "").1, &["stable='false'"]);
+    assert_has(
+        &page(&mut hall, romeo, &[("with", HALL)], "").1,
+        &["<resource-constraint"],
+    );
+}
+
+#[test]
+fn no_room_is_asked_whether_an_id_of_the_own_archive_exists() {
+    let (mut hall, romeo) = with_chat_and_room();
+    let old = stanza(&format!(
+        "<message from='{NURSE}' to='{ROMEO}' type='chat'><body>Old</body></message>"
+    ));
+    hall.world.store.persist(&[ARCHIVE.append(ROMEO, 5, &old)]);
+    let mut queries = |set| {
+        hall.world.store.take_cost();
+        assert_has(&page(&mut hall, romeo, &[], set).1, &["complete='true'"]);
+        hall.world.store.take_cost().queries
+    };
+
+    // The account looks the id up in the index of an import, and in its archive.
+    assert_eq!(queries("<after>5</after>"), queries("") + 2);
 }
 
 #[test]
