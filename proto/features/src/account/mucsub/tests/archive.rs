@@ -2,10 +2,8 @@
 
 use muster_proto::archive::ARCHIVE;
 use muster_proto::export::Stored;
-use muster_proto::room::ROOM;
 use muster_proto::site::SiteId;
 use muster_proto::site::homes::{HomeRecord, HomeState};
-use muster_proto::store::Write;
 
 use super::*;
 use crate::account::export::{Receiver, contents};
@@ -202,7 +200,10 @@ fn with_chat_and_room() -> (Hall, Client) {
 
 #[test]
 fn only_an_unreachable_room_of_another_site_leaves_a_page_that_is_not_stable() {
-    for is_elsewhere in [false, true] {
+    let with = format!(
+        "<x xmlns='jabber:x:data' type='submit'><field var='with'><value>{HALL}</value></field></x>"
+    );
+    for (is_elsewhere, form) in [(false, ""), (true, ""), (true, with.as_str())] {
         let (mut hall, romeo) = with_chat_and_room();
         assert!(!page(&mut hall, romeo, &[], "").1.contains("stable"));
         if is_elsewhere {
@@ -217,34 +218,21 @@ fn only_an_unreachable_room_of_another_site_leaves_a_page_that_is_not_stable() {
 
         // The store fails after the account's read, and before that of the room.
         hall.world.store_waits();
-        let query = format!("<iq type='set' id='q'><query xmlns='{}'/></iq>", ns::MAM);
+        let query = format!(
+            "<iq type='set' id='q'><query xmlns='{}'>{form}</query></iq>",
+            ns::MAM
+        );
         hall.says(romeo, &query);
         hall.world.store.is_unavailable = true;
         hall.world.store_answers();
 
-        let expected: &[&str] = if is_elsewhere {
+        let expected: &[&str] = if is_elsewhere && form.is_empty() {
             &["<body>Chat", "stable='false'"]
         } else {
             &["<resource-constraint"]
         };
         assert_has(&hall.heard(romeo), expected);
     }
-}
-
-#[test]
-fn a_page_without_the_messages_of_a_damaged_room_is_not_stable() {
-    let (mut hall, romeo) = with_chat_and_room();
-    hall.world
-        .store
-        .persist(&[Write::Put(ROOM.key(HALL), b"damaged".to_vec())]);
-    hall.world.lose_silently(&|it| it.as_str() == HALL);
-
-    assert_eq!(found(&mut hall, romeo, &[]), ["Chat"]);
-    assert_has(&page(&mut hall, romeo, &[], "").1, &["stable='false'"]);
-    assert_has(
-        &page(&mut hall, romeo, &[("with", HALL)], "").1,
-        &["<resource-constraint"],
-    );
 }
 
 #[test]
