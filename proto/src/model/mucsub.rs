@@ -30,9 +30,9 @@ const STATUS_TAG: &[u8] = b"<status xmlns='urn:muster:mucsub'";
 
 crate::store::table! {
     /// The subscriptions of other servers' users at a conference service. A field is the user, a
-    /// line feed, and the room.
+    /// line feed, and the room. That room removes the field.
     pub FOREIGN_SUBSCRIPTIONS: Map<str, Subscription> = "foreign-subscriptions", Codec::JSON,
-    owner: Domain, removal: Erase, moved: No, readers: All, damaged: Skip, flags: [Paged]
+    owner: Domain, removal: Keep, moved: No, readers: All, damaged: Skip, flags: [Paged]
 }
 
 /// A kind of events.
