@@ -73,15 +73,25 @@ impl Room {
         });
     }
 
-    /// Asks the local accounts and the external domains of the occupants and of the present and
-    /// former subscribers to erase the messages that still wait there.
+    /// Erases the messages that still wait for occupants, and for present and former subscribers.
     pub(super) fn erase_at_occupants(&self, step: &mut Step<'_, Self>) {
+        let occupants = self.occupants.iter().map(|it| &it.user);
+        let subscribers = self.subscriber_records().map(|it| it.0);
+        self.erase_at(occupants.chain(subscribers), step);
+    }
+
+    /// Asks the local accounts and the external domains of these users to erase the messages that
+    /// still wait there.
+    pub(super) fn erase_at<'a>(
+        &self,
+        users: impl Iterator<Item = &'a BareJid>,
+        step: &mut Step<'_, Self>,
+    ) {
         let request = Stanza::iq(IqType::Set, "erase", Some(&el("erase", ns::INSPECTION)))
             .with_from(self.address.clone());
 
         let mut partitions = BTreeSet::new();
-        let users = self.occupants.iter().map(|it| &it.user);
-        for user in BTreeSet::from_iter(users.chain(self.subscriber_records().map(|it| it.0))) {
+        for user in BTreeSet::from_iter(users) {
             let domain = user.domain().as_str();
             if step.options.domain(domain).is_some() {
                 step.route(request.clone().with_to(user.clone()));

@@ -334,8 +334,8 @@ impl Room {
         self.announce(updates, step);
     }
 
-    /// Whether a destruction also erases the messages that wait for users. The last messages of an
-    /// owner still arrive. So do those in a room with subscribers, which an app's backend destroys.
+    /// Whether a destruction also erases the messages that wait for all users. The last messages of
+    /// an owner still arrive. So do those for subscribers, whose rooms an app's back end destroys.
     fn is_erasure(&self, iq: &Stanza, env: &Env<'_>) -> bool {
         let domain = env.options.conference(self.address.domain().as_str());
         self.is_destruction_by_admin(iq, env)
@@ -409,6 +409,10 @@ impl Room {
             if room.is_erasure(iq, step) {
                 room.erase_at_occupants(step);
             } else {
+                if room.is_destruction_by_admin(iq, step) {
+                    let occupants = room.occupants.iter().map(|it| &it.user);
+                    room.erase_at(occupants.filter(|it| room.subscriber(it).is_none()), step);
+                }
                 room.hand_over_history(step);
             }
 

@@ -116,3 +116,23 @@ fn an_erasure_reaches_the_disconnected_client_of_a_present_or_former_subscriber(
         assert!(!hall.romeo_keeps("<body>Secret"), "former: {is_former}");
     }
 }
+
+#[test]
+fn an_administrators_destruction_erases_at_occupants_who_never_subscribed() {
+    for (destroyer, is_kept) in [("juliet", true), ("admin", false)] {
+        let mut hall = Hall::new();
+        let nurse = hall.subscriber(NURSE, "messages");
+        hall.world.closes(nurse);
+        let romeo = hall.managed_romeo();
+        hall.joins(romeo, "romeo");
+        hall.world.leaves(romeo);
+        hall.writes("Secret");
+        assert!(hall.romeo_keeps("<body>Secret"));
+
+        let desk = hall.world.enter(&format!("{destroyer}@capulet.lit/desk"));
+        let request = format!("<query xmlns='{}'><destroy/></query>", ns::MUC_OWNER);
+        assert_has(&hall.sets(desk, &request), &["type='result'"]);
+        assert_eq!(hall.romeo_keeps("<body>Secret"), is_kept, "{destroyer}");
+        assert_eq!(hall.fetches(NURSE), ["Secret"], "{destroyer}");
+    }
+}
