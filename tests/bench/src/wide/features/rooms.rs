@@ -129,7 +129,8 @@ fn member_copies(bench: &mut Bench<'_>, size: usize) -> anyhow::Result<()> {
 
 /// MucSub: a subscriber writes without entering the room.
 fn subscribers(bench: &mut Bench<'_>, size: usize) -> anyhow::Result<()> {
-    const MESSAGES: usize = 20;
+    /// ejabberd needs seconds for each message at the larger size.
+    const MESSAGES: usize = 2;
     const RETURNING: usize = 10;
 
     let room = format!("{}@{ROOMS}", bench.name("group"));
@@ -158,7 +159,7 @@ fn subscribers(bench: &mut Bench<'_>, size: usize) -> anyhow::Result<()> {
     }
 
     bench.time("first message", || say(&mut clients, &room, 0));
-    bench.time("20 more messages", || {
+    bench.time("2 more messages", || {
         (1..=MESSAGES).try_for_each(|number| say(&mut clients, &room, number))
     });
 
