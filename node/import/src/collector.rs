@@ -79,7 +79,7 @@ pub struct Collector<'a> {
     pub uploaders: HashMap<String, Option<Address>>,
     /// The amount that has been read.
     pub progress: Progress,
-    /// What the read has covered of the databases.
+    /// The rows of the databases that the read has covered.
     pub coverage: Coverage,
     /// The row that a reader is reading. Its archived message gets this origin.
     pub origin: Option<Origin>,

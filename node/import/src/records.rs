@@ -55,7 +55,7 @@ impl Records {
         }
     }
 
-    /// What the read has covered of the databases of the source.
+    /// The rows of the source's databases that the read has covered.
     pub fn coverage(&self) -> &Coverage {
         &self.coverage
     }

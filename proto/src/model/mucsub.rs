@@ -329,7 +329,7 @@ impl<'a> SubscriberCopy<'a> {
     }
 }
 
-/// What a room has about one user. `newest` is an id of the room's archive.
+/// The state of one user's subscription at a room. `newest` is an id of the room's archive.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Status {
     /// The user is subscribed.

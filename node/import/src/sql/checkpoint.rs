@@ -76,14 +76,14 @@ pub enum Scope {
     },
 }
 
-/// What a read has covered of the databases of a source.
+/// The rows of a source's databases that a read has covered.
 #[derive(Clone, Debug, Default)]
 pub struct Coverage {
     /// The checkpoints for the next run.
     pub checkpoints: Checkpoints,
     /// The databases whose older messages were not read, each with its partitions.
     pub excerpts: BTreeMap<String, BTreeSet<Partition>>,
-    /// What the operator should know about the databases.
+    /// Warnings about the databases, for the operator.
     pub warnings: Vec<String>,
 }
 

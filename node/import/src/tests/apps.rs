@@ -1,4 +1,4 @@
-//! What installed apps rely on: subscriptions to rooms, push registrations and hats.
+//! The data of installed apps: subscriptions to rooms, push registrations and hats.
 
 use super::rooms::of_ejabberd;
 use super::*;

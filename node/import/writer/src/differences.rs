@@ -1,4 +1,4 @@
-//! What an app can notice after a move although all data has arrived. `tests/import/comparison.py`
+//! The differences that an app can notice after a complete import. `tests/import/comparison.py`
 //! finds these differences with the real servers, and fails for one that the report does not name.
 
 use super::Import;

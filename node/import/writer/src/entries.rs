@@ -16,7 +16,7 @@ use super::ledger::{self, CHANGED_ON_BOTH, Location, MAY_BE_DAMAGED};
 use super::report::{Kind, Outcome};
 use super::{Import, Result};
 
-/// What imports have merged into the state of an owner.
+/// The entries that imports have merged into the state of an owner.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Merged {
     /// By the digest of an entry's key: the digests of its source's format and of its value.

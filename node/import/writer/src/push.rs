@@ -71,7 +71,7 @@ impl Import<'_> {
         Ok(())
     }
 
-    /// Who has the address of an app server. Another user of a local name would get the secret.
+    /// The holder of an app server's address. Another user of a local name would get the secret.
     async fn app_server(&self, service: &Jid) -> Result<Successor> {
         let address = service.to_bare();
         if references::is_local(&address, self.options()) {

@@ -21,7 +21,7 @@ use super::report::Kind;
 use super::spool::Position;
 use super::{CONCURRENT_BESIDE_NODES_MAX, CONCURRENT_MAX, Import, Result, convert, messages};
 
-/// What a run collects for its last step.
+/// The data that a run collects for its last step.
 #[derive(Default)]
 pub(super) struct Subscriptions {
     /// The rooms with an imported history, and its state before the messages of this run.

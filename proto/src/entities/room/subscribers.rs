@@ -123,7 +123,7 @@ impl Subscriber {
         self.periods.last().and_then(|it| it.until).unwrap_or(0)
     }
 
-    /// What the user's account must know. `newest` is the room's newest id.
+    /// The status for the user's account. `newest` is the room's newest id.
     pub(super) fn status(&self, newest: u64) -> Status {
         match self.subscription.clone() {
             Some(subscription) => Status::Active {

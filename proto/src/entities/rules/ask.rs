@@ -43,7 +43,7 @@ pub struct Question {
     pub rule: String,
     /// The owner of the rule's list.
     pub owner: String,
-    /// What the filter decides on.
+    /// The subject of the filter's decision.
     pub topic: Topic,
     /// The stanza, with both addresses.
     pub stanza: Stanza,
@@ -285,7 +285,7 @@ fn remove_passwords(payload: &mut Element) {
     visit(payload, false);
 }
 
-/// What the rules can ask about a stanza, as far as the stanza itself tells. Answers and leaves
+/// The question that rules can ask, judged by the stanza alone. Answers and leaves
 /// have no topic, so a filter cannot delay or prevent them.
 fn topics(stanza: &Stanza) -> &'static [Topic] {
     let is_askable = || {
