@@ -51,7 +51,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, ser::Error};
 
 /// The next version. The build feature `next-version` uses it and adds a field and a variant to
 /// each kind of record. So tests can run clusters of two versions.
-pub const NEXT: u8 = 12;
+pub const NEXT: u8 = 13;
 
 /// The oldest version that any node of this code supports.
 pub const OLDEST: u8 = 11;
