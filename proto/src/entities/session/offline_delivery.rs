@@ -120,6 +120,10 @@ impl Session {
         for (id, message) in unwritten {
             self.commit(Change::OfflineBypassed, step);
             step.persist(vec![OFFLINE.remove(&self.address, id)]);
+            if self.is_behind_wall(&message, step) {
+                continue;
+            }
+
             // The copies for all readers count as one message, which one acknowledgement confirms.
             self.with_shared_delivery(step, |session, step| {
                 for sid in readers.iter() {
@@ -186,6 +190,9 @@ impl Session {
             let Some(message) = codecs::stanza(&OFFLINE, &self.address, id, text) else {
                 continue;
             };
+            if self.is_behind_wall(&message, step) {
+                continue;
+            }
 
             self.transient.delivery.replace_current_id(*id);
             self.with_shared_delivery(step, |session, step| {

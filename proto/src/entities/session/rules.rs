@@ -9,14 +9,16 @@ use std::collections::BTreeSet;
 use jid::{BareJid, Jid};
 use serde::{Deserialize, Serialize};
 
+use super::delivery::carbon_original;
 use super::strangers::Relation;
 use super::{Change, Session};
 use crate::entities::hooks::{FeatureChange, State};
 use crate::entities::machine::{Env, Machine, Step};
+use crate::model::author;
 use crate::model::options::HostKind;
 use crate::model::rule_evaluation::Traffic;
-use crate::model::rules::{Decision, TrafficKind};
-use crate::stanza::{PresenceType, Stanza};
+use crate::model::rules::{Decision, Rule, TrafficKind};
+use crate::stanza::{Facts, Kind, MessageType, PresenceType, Stanza};
 
 /// The contacts with which the rules permitted no presence when the session last compared them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -100,6 +102,39 @@ impl Session {
             && self
                 .decide(Traffic::new(kind(), &self.address, other), env)
                 .stops()
+    }
+
+    /// Whether a wall now separates this account from the sender of a message that has waited.
+    ///
+    /// A rule about contacts, contents or block lists is no wall. It has had its turn when the
+    /// message arrived.
+    pub(super) fn is_behind_wall(&self, stanza: &Stanza, env: &Env<'_>) -> bool {
+        if env.options.rules.is_empty() {
+            return false;
+        }
+
+        let is_carbon = stanza.facts.contains(Facts::CARBON);
+        let original = is_carbon.then(|| carbon_original(stanza, &self.address));
+        let original = original.flatten();
+        let message = original.as_ref().unwrap_or(stanza);
+        let (Kind::Message(MessageType::Normal | MessageType::Chat), Some(traffic)) =
+            (message.kind, Traffic::of(message, env.options))
+        else {
+            return false;
+        };
+
+        let is_separated = |from: &Jid| {
+            let traffic = Traffic { from, ..traffic };
+            let any_message = Traffic {
+                stanza: None,
+                ..traffic
+            };
+            // The rule that replaces a damaged list names nobody, and must delete no message.
+            let decision = any_message.decide(env.options);
+            decision.stopped_by().is_some_and(Rule::names_parties)
+                && self.decide(traffic, env).stops()
+        };
+        is_separated(traffic.from) || author::all(message, env.options).iter().any(is_separated)
     }
 
     /// Updates [`SeparatedContacts`]. Returns the added contacts and the removed ones.

@@ -194,6 +194,11 @@ impl Session {
         self.transient.delivery.replace_current_id(offline_id);
     }
 
+    /// Whether no client may get a queued stanza any more, for example because of a new block.
+    fn withholds_queued(&self, stanza: &Stanza, env: &Env<'_>) -> bool {
+        env.features.withholds(self, stanza, env) || self.is_behind_wall(stanza, env)
+    }
+
     /// Removes the stanzas that a resuming client may not get any more. The client has received
     /// none of its queue, so the other stanzas can have new numbers.
     ///
@@ -205,7 +210,7 @@ impl Session {
         };
 
         let is_withheld = |queued: &&UnackedStanza| {
-            is_placeholder(&queued.stanza) || step.features.withholds(self, &queued.stanza, step)
+            is_placeholder(&queued.stanza) || self.withholds_queued(&queued.stanza, step)
         };
         let (withheld, others): (Vec<_>, Vec<_>) = managed.queue.iter().partition(is_withheld);
         if withheld.is_empty() {
@@ -313,8 +318,7 @@ impl Session {
 
             // An error for a message of the user counts as a chat message here (`bounces.rs`).
             match self.delivery_kind(&stanza) {
-                // A feature now withholds the message, for example because its sender was blocked.
-                Kind::Message(_) if step.features.withholds(self, &stanza, step) => {}
+                Kind::Message(_) if self.withholds_queued(&stanza, step) => {}
                 Kind::Message(MessageType::Normal | MessageType::Chat) => {
                     let stanza = with_delay(
                         stanza,

@@ -258,6 +258,11 @@ impl Rule {
             && self.announce != Some(false)
     }
 
+    /// Whether the rule has a condition on the addresses of the sender and the receiver.
+    pub(crate) fn names_parties(&self) -> bool {
+        !self.from.is_empty() || !self.to.is_empty() || self.same_domain.is_some()
+    }
+
     /// Whether the rule has a condition on the content of a stanza.
     pub(crate) fn reads_content(&self) -> bool {
         !self.text.is_empty() || !self.namespace.is_empty()

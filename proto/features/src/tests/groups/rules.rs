@@ -3,6 +3,7 @@
 
 mod questions;
 mod text;
+mod waiting;
 
 use muster_proto::accounts::stored::ACCOUNTS;
 use muster_proto::ns::{MAM, MUC, MUC_OWNER, MUC_USER, PUBSUB};
