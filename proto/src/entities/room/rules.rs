@@ -221,7 +221,7 @@ impl Room {
 
     /// Whether a rule separates a reader from the author of an archived message. `x` finds the
     /// element that names the author.
-    pub(super) fn hides_message(
+    pub fn hides_message(
         &self,
         x: impl FnOnce() -> Option<Element>,
         reader: &Jid,
@@ -232,6 +232,20 @@ impl Room {
             Some(self.hides_text(&author, x.get_child("groups", ns::AUTHOR), reader, env))
         };
         !env.options.rules.is_empty() && x().and_then(hides) == Some(true)
+    }
+
+    /// A value that is equal for the readers whom the present rules treat alike. It is the
+    /// generation and the class.
+    pub fn reader_class(&self, reader: &Jid, env: &Env<'_>) -> (u64, u64) {
+        let options = env.options;
+        if options.rules.is_empty() {
+            (0, 0)
+        } else {
+            (
+                options.generation(),
+                class_in(&self.address, reader, options),
+            )
+        }
     }
 
     /// Whether a rule separates a reader from the author of the subject.

@@ -1,15 +1,17 @@
-//! A room counts the unread messages of a user from the end of its archive. All users share one
-//! summary of that end.
+//! A room counts the unread messages of a user from the end of its archive. All users whom the
+//! delivery rules treat alike share one summary of that end.
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use jid::Jid;
 use muster_proto::archive::{self, Archiving, HISTORY};
 use muster_proto::hooks::{Hooks, IqAnswer, RoomCx, RoomHookPoint};
-use muster_proto::machine::{ClusterTime, Step};
+use muster_proto::machine::{ClusterTime, Env, Step};
 use muster_proto::room::Room;
-use muster_proto::stanza::{IqType, Stanza, StanzaError};
+use muster_proto::stanza::{Condition, IqType, Stanza, StanzaError};
 use muster_proto::store::Page;
 use muster_proto::xml::{Build, el};
 use muster_proto::{author, codecs, ns};
@@ -28,17 +30,47 @@ const WAITING_MAX: usize = 10_000;
 /// administrators remove messages.
 const CACHE_LIFETIME: Duration = Duration::from_secs(60);
 
+/// See [`Room::reader_class`].
+type Class = (u64, u64);
+
+/// The summary of each class that has asked recently.
+#[derive(Clone, Debug, Default)]
+struct Summaries(BTreeMap<Class, Summary>);
+
+/// A message, a correction or a tombstone.
+#[derive(Clone, Copy, Debug)]
+struct Entry {
+    update: Update,
+    /// A wall hides it from the class, except from its author.
+    is_hidden: bool,
+}
+
 /// The end of the archive.
 #[derive(Clone, Debug, Default)]
 struct Summary {
-    /// Messages, corrections and tombstones, newest first.
-    updates: Vec<Update>,
+    /// Newest first.
+    updates: Vec<Entry>,
     /// The summary includes the archive up to this id.
     cursor: u64,
     /// `None`: the archive has changed before the cursor.
     valid_until: Option<ClusterTime>,
     /// The requests that wait for the next scan. The running scan owns them.
     waiting: Weak<Mutex<Vec<Stanza>>>,
+}
+
+impl Summary {
+    /// The summary of a class. A new one removes those that have expired.
+    fn of(class: Class, room: &mut Room, now: ClusterTime) -> &mut Self {
+        let all = &mut room.transient.value::<Summaries>().0;
+        if !all.contains_key(&class) {
+            all.retain(|_, it| it.is_valid(now) || it.waiting.strong_count() > 0);
+        }
+        all.entry(class).or_default()
+    }
+
+    fn is_valid(&self, now: ClusterTime) -> bool {
+        self.valid_until.is_some_and(|until| until > now)
+    }
 }
 
 pub(super) fn register(hooks: &mut Hooks) {
@@ -51,7 +83,8 @@ pub(super) fn register(hooks: &mut Hooks) {
         RoomHookPoint::Destroying,
     ] {
         hooks.on_room(point, |cx, _| {
-            if let Some(summary) = cx.room.transient.existing::<Summary>() {
+            let all = cx.room.transient.existing::<Summaries>();
+            for summary in all.into_iter().flat_map(|it| it.0.values_mut()) {
                 summary.valid_until = None;
             }
         });
@@ -60,39 +93,54 @@ pub(super) fn register(hooks: &mut Hooks) {
 
 fn count(cx: &mut RoomCx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
     cx.room.may_read(iq, cx.step)?;
-    match cx.room.transient.value::<Summary>().waiting.upgrade() {
+    let reader = iq.from.clone().ok_or(Condition::BadRequest)?;
+    let class = cx.room.reader_class(&reader, cx.step);
+
+    match Summary::of(class, cx.room, cx.step.now).waiting.upgrade() {
         Some(waiting) if waiting.lock().len() >= WAITING_MAX => return Err(busy()),
         Some(waiting) => waiting.lock().push(iq.clone()),
-        None => Scan::start(vec![iq.clone()], cx.room, cx.step),
+        None => Scan::start(class, reader, vec![iq.clone()], cx.room, cx.step),
     }
     Ok(IqAnswer::Deferred)
 }
 
 /// Reads the archive backwards, from its end to the cursor of the summary.
-#[derive(Default)]
 struct Scan {
+    class: Class,
+    /// Any reader of the class.
+    reader: Jid,
     requests: Vec<Stanza>,
     waiting: Arc<Mutex<Vec<Stanza>>>,
-    updates: Vec<Update>,
+    updates: Vec<Entry>,
     scanned: usize,
     /// The ids of the cursor and of the newest entry.
     range: (u64, u64),
 }
 
 impl Scan {
-    fn start(requests: Vec<Stanza>, room: &mut Room, step: &mut Step<'_, Room>) {
+    fn start(
+        class: Class,
+        reader: Jid,
+        requests: Vec<Stanza>,
+        room: &mut Room,
+        step: &mut Step<'_, Room>,
+    ) {
         let end = room.newest_message_id();
-        let summary = room.transient.value::<Summary>();
-        if summary.valid_until.is_none_or(|until| until <= step.now) {
+        let summary = Summary::of(class, room, step.now);
+        if !summary.is_valid(step.now) {
             *summary = Summary {
                 valid_until: Some(step.now.after(CACHE_LIFETIME)),
                 ..Summary::default()
             };
         }
         let scan = Self {
+            class,
+            reader,
             requests,
+            waiting: Arc::default(),
+            updates: vec![],
+            scanned: 0,
             range: (summary.cursor, end),
-            ..Self::default()
         };
         summary.waiting = Arc::downgrade(&scan.waiting);
         scan.read_before(end + 1, room, step);
@@ -113,8 +161,8 @@ impl Scan {
         room.read_archive(page, step, move |room, entries, step| match entries {
             Ok(entries) => {
                 let new = entries.iter().rev().filter(|(id, _)| *id > cursor);
-                self.updates
-                    .extend(new.filter_map(|(id, xml)| update_of(room, *id, xml)));
+                let new = new.filter_map(|(id, xml)| entry_of(room, *id, xml, &self.reader, step));
+                self.updates.extend(new);
                 self.scanned += entries.len();
                 self.read_before(entries.first().map_or(0, |(id, _)| *id), room, step);
             }
@@ -124,7 +172,7 @@ impl Scan {
 
     fn finish(self, result: Result<(), StanzaError>, room: &mut Room, step: &mut Step<'_, Room>) {
         if result.is_ok() {
-            let summary = room.transient.value::<Summary>();
+            let summary = Summary::of(self.class, room, step.now);
             summary.updates.splice(..0, self.updates);
             summary
                 .updates
@@ -133,38 +181,40 @@ impl Scan {
         }
         for iq in self.requests {
             match result.clone().and_then(|()| room.may_read(&iq, step)) {
-                Ok(()) => answer(iq, room, step),
+                Ok(()) => answer(iq, self.class, room, step),
                 Err(error) => step.refuse(&iq, error),
             }
         }
         let waiting = std::mem::take(&mut *self.waiting.lock());
         if !waiting.is_empty() {
-            Self::start(waiting, room, step);
+            Self::start(self.class, self.reader, waiting, room, step);
         }
     }
 }
 
-/// The number of updates that contain [`UNREAD_MAX`] messages, if there are so many.
-fn needed(updates: &[Update]) -> Option<usize> {
+/// The number of updates that contain [`UNREAD_MAX`] visible messages, if there are so many.
+fn needed(updates: &[Entry]) -> Option<usize> {
     let mut messages = updates
         .iter()
         .enumerate()
-        .filter(|(_, it)| matches!(it.kind, UpdateKind::Message(_)));
+        .filter(|(_, it)| !it.is_hidden && matches!(it.update.kind, UpdateKind::Message(_)));
     messages.nth(UNREAD_MAX - 1).map(|(at, _)| at + 1)
 }
 
 /// Retractions and markers are left out, because the archive has tombstones and the
 /// account has the position.
-fn update_of(room: &Room, id: u64, xml: &[u8]) -> Option<Update> {
+fn entry_of(room: &Room, id: u64, xml: &[u8], reader: &Jid, env: &Env<'_>) -> Option<Entry> {
     let message = codecs::examined(&HISTORY, &room.address, id, xml)?;
     let kind = UpdateKind::of(&message)
         .filter(|kind| !matches!(kind, UpdateKind::Retraction(_) | UpdateKind::Displayed(_)))?;
     let author = author_of(&message).unwrap_or_default();
-    Some(Update {
+    let update = Update {
         id,
         author: hash(author.split('/').next().unwrap_or_default()),
         kind,
-    })
+    };
+    let is_hidden = room.hides_message(|| message.child("x", ns::MUC_USER), reader, env);
+    Some(Entry { update, is_hidden })
 }
 
 /// The real author of an archived message. The room's own spelling needs no tree.
@@ -190,7 +240,7 @@ fn author_of(message: &Stanza) -> Option<Cow<'_, str>> {
     )
 }
 
-fn answer(iq: Stanza, room: &mut Room, step: &mut Step<'_, Room>) {
+fn answer(iq: Stanza, class: Class, room: &mut Room, step: &mut Step<'_, Room>) {
     let (Some(request), Some(from)) = (iq.child("count", ns::CONVERSATIONS), &iq.from) else {
         return;
     };
@@ -200,8 +250,9 @@ fn answer(iq: Stanza, room: &mut Room, step: &mut Step<'_, Room>) {
         .unwrap_or_default();
     let mut conversation = Conversation::with_position(read);
     let user = hash(from.as_bare_str());
-    for update in room.transient.value::<Summary>().updates.iter().rev() {
-        conversation.apply(*update, user);
+    let entries = Summary::of(class, room, step.now).updates.iter().rev();
+    for entry in entries.filter(|it| !it.is_hidden || it.update.author == user) {
+        conversation.apply(entry.update, user);
     }
     let id = conversation.shown;
     let counted = el("counted", ns::CONVERSATIONS)

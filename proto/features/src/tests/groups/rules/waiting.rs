@@ -69,3 +69,32 @@ fn a_wall_withholds_the_messages_that_wait_for_a_disconnected_client() {
         assert_eq!(received(&heard), [true, false, false], "{heard}");
     }
 }
+
+#[test]
+fn a_message_that_a_wall_hides_in_a_room_is_not_unread() {
+    let (mut world, [ann, bob, cat]) = bank();
+    world.options.inbox = true;
+    let dan = online(&mut world, "dan");
+    for client in [bob, dan, cat, ann] {
+        join(&mut world, client, HALL);
+    }
+    for (client, text) in [(cat, "lunch"), (ann, "secret")] {
+        let message =
+            format!("<message type='groupchat' to='{HALL}'><body>{text}</body></message>");
+        world.says(client, &message);
+    }
+    let list = |world: &mut World, client: Client| {
+        heard(world, client);
+        let request = "<iq type='get' id='i'><inbox xmlns='urn:xmpp:inbox:1'/></iq>";
+        answer(world, client, request)
+    };
+    assert_has(&list(&mut world, bob), &["all-unread='2'", "secret"]);
+
+    set(&mut world, ALL_DOMAINS, WALL);
+    assert_has(&list(&mut world, bob), &["all-unread='1'", "lunch"]);
+    assert_has(&list(&mut world, dan), &["all-unread='2'", "secret"]);
+
+    remove(&mut world, "trading", "bob");
+    world.reload_groups(None);
+    assert_has(&list(&mut world, bob), &["all-unread='2'", "secret"]);
+}
