@@ -214,14 +214,10 @@ impl Invitation {
             RESERVATIONS.set(token.owner.domain().as_str(), name, &reservation)
         });
         let invitation = INVITATIONS.set(&token.owner, &token.id, self);
-        let entry = self.is_indexed(token).then(|| {
-            let domain = token.owner.domain().as_str();
-            INVITATION_INDEX.set(domain, &self.sort_key(token), &token.path())
-        });
         [invitation]
             .into_iter()
             .chain(reservation)
-            .chain(entry)
+            .chain(self.index_write(token))
             .collect()
     }
 
@@ -232,6 +228,13 @@ impl Invitation {
 
     fn is_indexed(&self, token: &Token) -> bool {
         self.account && token.owner.node().is_some()
+    }
+
+    /// The write that adds it to [`INVITATION_INDEX`].
+    pub(crate) fn index_write(&self, token: &Token) -> Option<Write> {
+        let domain = token.owner.domain().as_str();
+        self.is_indexed(token)
+            .then(|| INVITATION_INDEX.set(domain, &self.sort_key(token), &token.path()))
     }
 
     /// The write that removes it from [`INVITATION_INDEX`].

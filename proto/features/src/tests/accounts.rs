@@ -8,7 +8,7 @@ use std::task::{Context, Poll, Waker};
 use jid::BareJid;
 use muster_proto::accounts::{self, *};
 use muster_proto::groups::{self, Group, GroupId, Role};
-use muster_proto::invitations::{Invitation, Token};
+use muster_proto::invitations::{INVITATION_INDEX, INVITATIONS, Invitation, Token};
 use muster_proto::machine::Timestamp;
 use muster_proto::ns;
 use muster_proto::runtime_settings::SETTINGS;
@@ -193,6 +193,30 @@ fn an_invitation_creates_one_account() {
         let results = race(delay, create(JULIET), create("nurse@capulet.lit"));
         assert_eq!(results, [Ok(false), Err(AccountError::NoInvitation)]);
     }
+}
+
+#[test]
+fn the_new_home_of_an_account_lists_its_invitations_to_register() {
+    let mut world = crate::testing::new_world();
+    let token = Token::new(jid(JULIET), [7; 12]);
+    let invitation = Invitation {
+        account: true,
+        ..Invitation::default()
+    };
+    let copied = [
+        INVITATIONS.set(JULIET, &token.id, &invitation),
+        INVITATIONS.set(JULIET, "of-a-contact", &Invitation::default()),
+    ];
+    world.store.write(&copied).unwrap();
+
+    let options = world.options.clone();
+    let writes = finish(holder_writes(&world.host(), &token.owner, None, &options));
+    world.store.write(&writes.unwrap()).unwrap();
+
+    assert_eq!(
+        world.store.select(INVITATION_INDEX.all("capulet.lit")),
+        [(invitation.sort_key(&token), token.path())]
+    );
 }
 
 #[test]

@@ -10,11 +10,12 @@ use crate::entities::room::{AFFILIATIONS, MEMBERSHIPS, Room};
 use crate::entities::session::roster::ROSTER;
 use crate::entities::session::sleeping;
 use crate::model::accounts::references::{CONTACT, is_local, write};
+use crate::model::invitations::{INVITATIONS, Token};
 use crate::model::registries::Registries;
 use crate::store::{Store, StoreError, Write};
 
-/// The writes that index all rights that a stored account or room gives, and its sleeping devices.
-/// `room` is the state of a room that moves with occupants.
+/// The writes that index all rights that a stored account or room gives, its invitations, and its
+/// sleeping devices. `room` is the state of a room that moves with occupants.
 ///
 /// # Errors
 /// The store failed. A damaged value is only logged, because it moves as it is.
@@ -59,6 +60,9 @@ pub async fn holder_writes(
             .ok()
             .filter(|it| is_member && is_local(it, registries));
         writes.extend(account.map(|account| MEMBERSHIPS.set(account, holder, &())));
+    }
+    for (id, invitation) in INVITATIONS.all(holder).read(store).await? {
+        writes.extend(invitation.index_write(&Token::stored(holder.clone(), id)));
     }
     Ok(writes)
 }
