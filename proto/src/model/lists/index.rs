@@ -1,8 +1,8 @@
 //! Keeps the search index and the count of a long list equal to the list. Any number of nodes can
 //! do this at the same time.
 //!
-//! A node calls [`update`] after it has written a list. [`check`] builds the index, and finds all
-//! other changes: those of an import and of a node that has died.
+//! A node or an import calls [`update`] after it has written a list. [`check`] builds the index, and
+//! finds the changes of a process that has died before its update.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -32,6 +32,7 @@ use muster_actors::storage::{Batch, Storage};
 use muster_cluster::Epoch;
 use muster_proto::accounts::stored::{self, CREDENTIALS};
 use muster_proto::hooks::FEATURES;
+use muster_proto::lists::index;
 use muster_proto::maintenance::{FIELD, Mark};
 use muster_proto::sasl::Credentials;
 use muster_proto::site::SiteTable;
@@ -160,12 +161,42 @@ impl<'a> Target<'a> {
         &self,
         work: impl Future<Output = std::result::Result<T, E>>,
     ) -> std::result::Result<T, E> {
+        let work = async {
+            let value = work.await?;
+            self.update_lists().await?;
+            Ok::<_, E>(value)
+        };
         let outcome = tokio::select! {
             outcome = work => outcome,
             error = self.keep_reporting() => Err(error.into()),
         };
         let closed = self.close().await;
         outcome.and_then(|value| Ok(closed.map(|()| value)?))
+    }
+
+    /// Updates the search indexes and the counts of the lists that this command has changed.
+    /// Running nodes follow only their own writes, and a node that starts checks all lists.
+    async fn update_lists(&self) -> Result {
+        if !self.has_nodes().await? {
+            return Ok(());
+        }
+
+        let store = &*self.host.providers;
+        for (map, addresses) in self.storage.take_list_changes() {
+            let list = index::list_of(&map);
+            patiently(async || {
+                let Some(addresses) = addresses.clone() else {
+                    return index::check(store, &list).await;
+                };
+                index::update(store, &list, addresses).await?;
+                if index::recount(store, &list).await?.lacks_index {
+                    index::check(store, &list).await?;
+                }
+                Ok(())
+            })
+            .await?;
+        }
+        Ok(())
     }
 
     /// Shows the progress of a step to the operator: see [`Installation::show_progress`].

@@ -1,6 +1,7 @@
 //! After an import, users can do what they could do on the old server.
 
 use muster_proto::hooks::FEATURES;
+use muster_proto::lists::{LIST_ENTRIES, LIST_STATE};
 
 use super::*;
 
@@ -111,6 +112,27 @@ fn an_imported_member_writes_without_joining_until_a_later_run_bans_it() {
     }
     write(&mut bob);
     bob.until("<error");
+}
+
+#[test]
+fn the_search_index_has_an_imported_room_when_the_command_ends() {
+    const ROOM_SERVICE: &str = "conference.montague.lit";
+
+    let server = Server::of_customer();
+    server.import_dump("");
+    // The node completes this index in the check at its start. Its next check is an hour later.
+    let state = LIST_STATE.raw();
+    server.write(state.set(ROOM_SERVICE, "index", &br#""building""#.to_vec()));
+    let _node = server.start();
+    let complete = Some(br#""complete""#.to_vec());
+    wait_until(|| server.read(state.get(ROOM_SERVICE, "index")) == complete);
+
+    server.import_dump(&room(
+        "{persistent,true},{public,true}",
+        &[("ann", "owner")],
+    ));
+
+    assert!(server.read(LIST_ENTRIES.contains(ROOM_SERVICE, HALL)));
 }
 
 #[test]
