@@ -146,6 +146,7 @@ impl Shared {
                 // Stalled: the peer answers, but its link is closed because it passes no messages
                 // or no large packets.
                 is_link_stalled: remote.is_some_and(|r| r.is_stalled()),
+                is_incompatible: remote.is_some_and(|r| r.is_incompatible()),
                 rtt: remote.filter(|r| r.is_up()).and_then(|r| r.rtt()),
                 outbox_bytes: remote.map(|r| r.outbox.bytes()).unwrap_or_default(),
                 gossip: facts.get(&member.node).cloned(),

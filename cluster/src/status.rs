@@ -172,6 +172,10 @@ pub struct MemberStatus {
     /// or no large packets.
     #[serde(skip)]
     pub is_link_stalled: bool,
+    /// The member's build cannot work with this one: the two have no version of messages in common,
+    /// or the member keeps refusing the test of a new link.
+    #[serde(skip)]
+    pub is_incompatible: bool,
     /// The last round-trip time, if the link is established.
     pub rtt: Option<Duration>,
     /// Bytes that wait for it.

@@ -47,6 +47,7 @@ pub(crate) fn member((number, fitness): (u64, &Fitness)) -> MemberStatus {
         member,
         link: LinkStatus::Up,
         is_link_stalled: false,
+        is_incompatible: false,
         rtt: None,
         outbox_bytes: 0,
         gossip,

@@ -29,6 +29,8 @@ const PADDING_BYTES: usize = 9_000;
 const FAILED_TESTS_LOGGED: u32 = 2;
 /// A failed test shows for this time that the peer runs. It covers the pause until the next test.
 const FAILED_TEST_VALID_FOR: Duration = Duration::from_secs(30);
+/// A test that fails within this time was refused by the peer. Lost packets cause a timeout instead.
+const REFUSAL_TIME_MAX: Duration = Duration::from_secs(1);
 /// How long the last bytes of an ended peer are read.
 const LAST_READ_MAX: Duration = Duration::from_millis(200);
 
@@ -57,6 +59,8 @@ pub(super) async fn read_control(
 #[derive(Debug, Default)]
 pub(super) struct FailedTests {
     count: u32,
+    /// Those that the peer has refused.
+    refused: u32,
     valid_until: Duration,
 }
 
@@ -71,6 +75,16 @@ impl FailedTests {
     pub(super) fn is_recent(&self, now: Duration) -> bool {
         now < self.valid_until
     }
+
+    /// Whether the peer keeps refusing the test, as a build with another handshake does.
+    pub(super) fn is_refused(&self, now: Duration) -> bool {
+        self.is_recent(now) && self.count > FAILED_TESTS_LOGGED && self.refused > self.count / 2
+    }
+
+    /// Records the error of a test that has taken this time.
+    fn fail(&mut self, after: Duration) {
+        self.refused += u32::from(after < REFUSAL_TIME_MAX);
+    }
 }
 
 /// Ends the handshake with a test of the lane.
@@ -82,19 +96,33 @@ pub(super) async fn test_lane(
     remote: &Remote,
     lane: BufferedStream,
 ) -> Result<BufferedStream, LinkError> {
-    let keeps_failing = remote.failed_tests.lock().begin(context.now());
+    let began = context.now();
+    let keeps_failing = remote.failed_tests.lock().begin(began);
     if keeps_failing && context.log_throttle.due("lane test").is_some() {
-        tracing::error!(
-            peer = %remote.peer.node,
-            bytes = PADDING_BYTES,
-            "a node answers, but large packets do not pass its link; one of both nodes takes no slots until they do. \
-             Check the MTU of the network between them"
-        );
+        if remote.is_incompatible() {
+            tracing::error!(
+                peer = %remote.peer.node,
+                "a node answers, but the two builds cannot work together; compare their versions, \
+                 and stop all nodes of the older one"
+            );
+        } else {
+            tracing::error!(
+                peer = %remote.peer.node,
+                bytes = PADDING_BYTES,
+                "a node answers, but large packets do not pass its link; one of both nodes takes no slots until they do. \
+                 Check the MTU of the network between them"
+            );
+        }
     }
 
-    let lane = exchange_padding(lane).await?;
-    *remote.failed_tests.lock() = FailedTests::default();
-    Ok(lane)
+    let tested = exchange_padding(lane).await;
+    let mut failed_tests = remote.failed_tests.lock();
+    if tested.is_ok() {
+        *failed_tests = FailedTests::default();
+    } else {
+        failed_tests.fail(context.now().saturating_sub(began));
+    }
+    tested
 }
 
 /// Both nodes send padding over the lane, and confirm that of the other node.
@@ -325,5 +353,27 @@ pub(super) async fn write(
 
         messages.increment(writing.new_messages);
         bytes.increment((writing.control.len() + writing.messages.len()) as u64);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_tests_that_keep_failing_at_once_show_another_build() {
+        let is_refused = |seconds: &[u64]| {
+            let mut tests = FailedTests::default();
+            for after in seconds {
+                tests.begin(Duration::ZERO);
+                tests.fail(Duration::from_secs(*after));
+            }
+            assert!(!tests.is_refused(FAILED_TEST_VALID_FOR));
+            tests.is_refused(Duration::ZERO)
+        };
+
+        assert!(is_refused(&[0, 0, 0]) && is_refused(&[5, 0, 0]));
+        assert!(!is_refused(&[0, 0]), "a dying peer");
+        assert!(!is_refused(&[5, 0, 5, 5]), "a network that loses packets");
     }
 }

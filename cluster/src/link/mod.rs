@@ -247,6 +247,11 @@ impl Remote {
         self.stays_closed() || self.failed_tests.lock().is_recent(clock::now())
     }
 
+    /// See [`crate::MemberStatus::is_incompatible`].
+    pub(crate) fn is_incompatible(&self) -> bool {
+        self.version.is_none() || self.failed_tests.lock().is_refused(clock::now())
+    }
+
     fn stays_closed(&self) -> bool {
         self.closure.lock().is_active(clock::now())
     }

@@ -114,6 +114,13 @@ async fn knows(one: &Cluster<VersionedText>, other: &Cluster<VersionedText>) -> 
     other
 }
 
+/// The members with which a node cannot work, as the doctor gets them.
+fn incompatible(node: &Cluster<VersionedText>) -> Vec<String> {
+    let members = node.status().members.into_iter();
+    let members = members.filter(|it| it.is_incompatible);
+    members.map(|it| it.member.node.to_string()).collect()
+}
+
 #[tokio::test]
 async fn two_nodes_use_the_older_version_and_messages_of_any_size_keep_their_order() {
     let stage = Fixture::new();
@@ -139,6 +146,7 @@ async fn two_nodes_use_the_older_version_and_messages_of_any_size_keep_their_ord
         ],
         "the link goes on"
     );
+    assert_eq!(incompatible(&newer), [""; 0]);
 }
 
 #[tokio::test]
@@ -151,4 +159,5 @@ async fn nodes_that_are_two_versions_apart_do_not_speak() {
         newer.send(to, VersionedText::Text("x".into(), 0)),
         Err(SendError::Unreachable(_))
     ));
+    assert_eq!(incompatible(&newer), ["b"]);
 }

@@ -422,6 +422,14 @@ pub fn warnings(status: &Status, nodes: &BTreeMap<String, Option<NodeHealth>>) -
             };
             warnings.push(warning(Severity::Error, what, fix));
         }
+        if seen.seen.is_incompatible {
+            let what = format!(
+                "The builds of {} and {} cannot work together.",
+                status.me, member.node
+            );
+            let fix = "Compare `muster version` on both. Stop all nodes of the older build, and upgrade them: see docs/operations.md#upgrade.";
+            warnings.push(warning(Severity::Error, what, fix));
+        }
         let lacking = reported_load(&seen.seen).map_or(0, |load| load.lacking);
         if lacking > 0 {
             let what = format!("{lacking} slots of {} have no replica.", member.node);
