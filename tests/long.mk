@@ -17,6 +17,19 @@ long-upgrades: harness next-version ## Upgrade and downgrade a real cluster, and
 	SEEDS=$(SEEDS) $(TEST) $(NEXT_VERSION) --test simulation upgrades::
 	$(GOLDEN_SUMS) >tests/upgrades.sha256
 
+# The commit of the last version that tests/released.sha256 has frozen.
+LAST_RELEASE := 0186993f
+FROM_RELEASE = $(UNTIMED) $(EACH_ONCE) --muster $(OLDER)/target/quick/muster --other $(QUICK) --load pairs,rooms,offline
+
+.PHONY: long-last-release
+long-last-release: harness needs-redis needs-postgres ## Upgrade three nodes and a single server from the last release under load, on SQLite, PostgreSQL and Redis
+	$(MAKE) build-older UPGRADE_FROM=$(LAST_RELEASE)
+	set -e; for store in sqlite postgres redis; do \
+	  $(FROM_RELEASE) --store $$store --out $(TARGET)/chaos/last-release-$$store --fault upgrade; \
+	  $(FROM_RELEASE) --store $$store --out $(TARGET)/chaos/last-release-$$store-single --fault upgrade-all --nodes 1; \
+	done
+	tests/system/release_backups.py $(QUICK)
+
 .PHONY: long-fuzz-import
 long-fuzz-import: needs web ## Mutate exports for SECONDS (60) for each reader of the import: XML, Lua, Erlang and SQL; SEED=
 	FUZZ_SECONDS=$(or $(SECONDS),60) FUZZ_SEED=$(SEED) $(TEST) $(OPTIMISED) --lib -- tests::linear::fuzz --nocapture --test-threads 1

@@ -76,6 +76,7 @@ jobs:
           - import-mariadb MESSAGES=1000000
           - keycloak
           - large-room
+          - last-release
           - limits
           - model
           - monitoring
@@ -104,7 +105,12 @@ jobs:
       options: --init --privileged --shm-size 1g
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
-        with: { persist-credentials: false }
+        with:
+          persist-credentials: false
+          # That test builds an earlier commit.
+          fetch-depth: ${{ matrix.test == 'last-release' && '0' || '1' }}
+      # In the container, git runs as another user than the owner of the files.
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - uses: actions/setup-node@8fccf151e3ba8038c300f83b40c8fd1e94f9c5ce # v7.2.0
         with:
           node-version: 26

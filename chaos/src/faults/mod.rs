@@ -68,7 +68,7 @@ impl Fault {
     /// Whether the fault is possible in such a cluster.
     #[must_use]
     pub fn fits(&self, config: &TestbedConfig) -> bool {
-        let has_builds = self.name != upgrade::UPGRADE.name || config.other.is_some();
+        let has_builds = !self.name.starts_with(upgrade::UPGRADE.name) || config.other.is_some();
         let has_store = self.stores.is_empty() || self.stores.contains(&config.store);
         let needs_peer = [cluster_partition::APART, SERVER_CRASH, COMPONENT_CRASH];
         let has_peer = needs_peer.iter().all(|it| it.name != self.name) || config.peer.is_some();
@@ -130,6 +130,7 @@ const BY_NAME: &[Fault] = &[
     starve_all::ALL_STARVED,
     crash::CRASH_EACH,
     crash_all::CRASH_ALL,
+    upgrade::UPGRADE_ALL,
     SERVER_CRASH,
     COMPONENT_CRASH,
     stalled_stop::STALLED_STOP,

@@ -1,5 +1,5 @@
-//! A rolling upgrade to another build and back, so that entities move and fail over
-//! between two versions.
+//! Upgrades to another build. A rolling upgrade and its rollback make entities move and fail over
+//! between two versions. After a stop of all nodes, the other build reads their snapshots.
 
 use std::time::Duration;
 
@@ -19,6 +19,26 @@ pub(super) const UPGRADE: Fault = Fault {
     stores: &[],
     injection,
 };
+
+/// An older build cannot read the snapshots of a newer one, so a run has this fault only once.
+pub(super) const UPGRADE_ALL: Fault = Fault {
+    name: "upgrade-all",
+    description: "all nodes are asked to end (SIGTERM), and start with the newer build of --other; once in a run",
+    nodes_min: 1,
+    stores: &[],
+    injection: upgrade_all,
+};
+
+fn upgrade_all(injection: &mut Injection<'_>) -> anyhow::Result<()> {
+    let all = injection.stop_all(true);
+    for node in &all {
+        injection.testbed.nodes[*node].change_build();
+    }
+
+    injection.start_all(&all)?;
+    injection.healed();
+    Ok(())
+}
 
 fn injection(injection: &mut Injection<'_>) -> anyhow::Result<()> {
     for what in ["upgraded", "downgraded"] {
