@@ -266,14 +266,6 @@ pub async fn running(
     Ok(found.into_iter().map(|member| member.node).collect())
 }
 
-/// The epoch of the stored view. It rises when a node starts.
-///
-/// # Errors
-/// The register is unavailable.
-pub async fn epoch(register: &dyn ViewRegister) -> Result<Epoch, RegisterError> {
-    Ok(load(register).await?.epoch)
-}
-
 /// Whether the store needs [`recover`] before exactly these nodes form a cluster with the
 /// identity of `config`.
 ///
@@ -293,7 +285,11 @@ pub async fn needs_recovery(
 }
 
 /// Reads the view. A store that has never had a view yields an empty one.
-async fn load(register: &dyn ViewRegister) -> Result<View, RegisterError> {
+/// The stored view. Its epoch rises when a node starts.
+///
+/// # Errors
+/// The register is unavailable.
+pub async fn load(register: &dyn ViewRegister) -> Result<View, RegisterError> {
     Ok(probe::Record::load(register)
         .await?
         .map(|record| record.view)

@@ -210,6 +210,11 @@ impl View {
         self.members.iter().find(|m| m.incarnation == incarnation)
     }
 
+    /// The version of messages and the name of each member.
+    pub fn versions(&self) -> impl Iterator<Item = (u8, &str)> {
+        self.members.iter().map(|m| (m.messages, m.node.as_str()))
+    }
+
     /// The next view, in which `member` was added or replaced.
     pub fn with(&self, member: Member) -> View {
         let mut members = self.members.clone();

@@ -46,7 +46,7 @@ pub use entities::{
 pub use model::{
     audit, author, authorization, choices, classify, domains, federation, imported, invitations,
     lists, maintenance, mucsub, options, profile, push, registries, revisions, runtime_settings,
-    sasl, share, stun_turn, upload,
+    sasl, share, stun_turn, upload, versions,
 };
 pub use operations::export;
 

@@ -51,6 +51,7 @@ const LAYERS: &[&[&str]] = &[
     &["model/groups"],
     &["model/rules"],
     &["model/topology"],
+    &["model/versions"],
     &["model/registries"],
     // `Options` holds data of the earlier modules, and the later ones read it.
     &["model/options"],

@@ -24,8 +24,11 @@ use jid::BareJid;
 use muster_cluster::handover::Source;
 use muster_cluster::map::HashMap;
 use muster_cluster::{Epoch, Incarnation, RoutingTable, Slot, View, reached};
+use muster_proto::machine::Input;
+use muster_proto::session::Session;
 
 use crate::context::NodeContext;
+use crate::delivery::completion::DeliveryContext;
 use crate::message::call::Call;
 use crate::message::{LostState, NodeMessage};
 use crate::other_sites::NodeEvent;
@@ -127,6 +130,8 @@ impl HandoverDriver<'_> {
         let taken = self.expect_slots(&old, &new, &diff, may_lack_replicas);
         let promoted = self.promote(&taken);
 
+        self.follow_versions(new.view());
+
         // The router uses the new table from here on. It first repeats the unconfirmed messages for
         // dead nodes to the new owners.
         self.context.change_table(&new, &diff.dead);
@@ -154,6 +159,20 @@ impl HandoverDriver<'_> {
         self.catch_up(handle);
         self.send_view_ack(new.epoch());
         self.advance_all_slots();
+    }
+
+    /// Gives the state machines the versions of the members. After a rollback, each account learns
+    /// of the older node before it moves there, and ends the state that this node cannot enforce.
+    fn follow_versions(&self, view: &View) {
+        let versions = &self.context.options.versions;
+        let before = versions.of_cluster();
+        versions.set_nodes(view.versions());
+
+        if versions.of_cluster() < before {
+            let call = || Call::Input(Input::GroupsChanged, DeliveryContext::default());
+            let accounts = self.context.kinds.of::<Session>();
+            accounts.call_each(|_| Some(call()));
+        }
     }
 
     /// Sends replicas to new backups, and marks replicas that this node no longer needs to keep.

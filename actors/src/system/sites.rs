@@ -25,8 +25,6 @@ use crate::state::lifecycle::Stage;
 use crate::storage::Storage;
 use crate::system::assembly::KindSpec;
 
-/// The first version of records whose nodes know sites.
-const SITES_SINCE: u8 = 10;
 /// A message waits this long for its node to join, and is then refused.
 const JOIN_TIME_MAX: Duration = Duration::from_secs(10);
 /// The interval at which that message checks the view.
@@ -48,17 +46,6 @@ impl System {
     /// of the other sites.
     pub fn knows_homes(&self) -> bool {
         self.other_sites().is_none_or(OtherSites::knows_homes)
-    }
-
-    /// The members, also those that are down, whose version does not know sites.
-    pub fn nodes_without_sites(&self) -> Vec<String> {
-        let table = self.context.membership.table();
-        let old = table
-            .view()
-            .members
-            .iter()
-            .filter(|member| member.messages < SITES_SINCE);
-        old.map(|member| member.node.to_string()).collect()
     }
 
     /// Ends all service if the table of sites says that this site is outdated or removed. Called

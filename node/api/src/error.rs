@@ -7,6 +7,7 @@ use muster_proto::groups::GroupError;
 use muster_proto::ns;
 use muster_proto::stanza::{Condition, Stanza};
 use muster_proto::store::StoreError;
+use muster_proto::versions::NotUpgraded;
 use muster_tenant_state::settings::SettingsError;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -182,6 +183,12 @@ impl From<SettingsError> for ApiError {
     }
 }
 
+impl From<NotUpgraded> for ApiError {
+    fn from(error: NotUpgraded) -> Self {
+        Self::unavailable(format!("this needs the new version on all nodes: {error}"))
+    }
+}
+
 impl From<GroupError> for ApiError {
     fn from(error: GroupError) -> Self {
         let status = match error {
@@ -247,17 +254,4 @@ pub fn check_stanza(answer: Stanza) -> Result<Stanza, ApiError> {
         ApiError::new(status, text.unwrap_or_else(|| condition.to_owned()))
             .with_condition(condition),
     )
-}
-
-/// As [`check_stanza`], for a request to an account that version 0.1.0 does not know.
-///
-/// # Errors
-/// The answer is an error. It has status 503 if the account's node does not know the request.
-pub fn check_recent(answer: Stanza) -> Result<Stanza, ApiError> {
-    check_stanza(answer).map_err(|error| match error.condition {
-        Some(Condition::BadRequest | Condition::ServiceUnavailable) => ApiError::unavailable(format!(
-            "the node that runs this account cannot do this; if it has an older version, finish the upgrade ({error})"
-        )),
-        _ => error,
-    })
 }

@@ -6,9 +6,11 @@ use muster_actors::System;
 use muster_actors::requests::Request;
 use muster_api::rpc::{query_all, query_all_within};
 use muster_config::{Config, cluster_keys, reference};
+use muster_proto::domains::RoomCreators;
 use muster_proto::events::EventKind;
 use muster_proto::revisions::{self, Revision, Subject};
 use muster_proto::site::SiteId;
+use muster_proto::versions::RELEASE_0_2;
 use muster_tenant_state::settings::{
     Edit, Editor, SettingChange, SettingsDocument, SettingsError, SettingsOutcome, Stored, shown,
 };
@@ -233,8 +235,9 @@ pub async fn notes(system: &System) -> Vec<String> {
         .collect()
 }
 
-/// The uses of settings with which an older node would lose data. It leaves out a whole receiver of
-/// the event `presence`, and records no revocation of the JWTs of local accounts.
+/// The uses of settings with which an older node would lose data or widen access. It leaves out a
+/// whole receiver of the event `presence`, records no revocation of the JWTs of local accounts, and
+/// does not know that only administrators create rooms.
 fn uses_beyond_older_nodes(config: &Config) -> BTreeSet<String> {
     let receivers = config.options.receivers.iter();
     let receivers = receivers.filter(|it| it.kinds.contains(&EventKind::Presence));
@@ -243,7 +246,11 @@ fn uses_beyond_older_nodes(config: &Config) -> BTreeSet<String> {
     let sources = config.account_sources.iter();
     let sources = sources.filter(|(_, it)| it.jwt.as_ref().is_some_and(|jwt| jwt.local_accounts));
     let tokens = sources.map(|(domain, _)| format!("jwt.local_accounts of {domain}"));
-    events.chain(tokens).collect()
+
+    let domains = config.options.domains.configured();
+    let domains = domains.filter(|it| it.room_creators == RoomCreators::Admins);
+    let creators = domains.map(|it| format!("room_creators=admins of {}", it.name));
+    events.chain(tokens).chain(creators).collect()
 }
 
 /// Refuses a further such use until all nodes are upgraded.
@@ -264,10 +271,15 @@ async fn check_readable(
         uses_beyond_older_nodes(config),
         uses_beyond_older_nodes(&new),
     );
-    match after.difference(&before).next() {
-        Some(what) => crate::requests::require_upgraded(system, what).await,
-        None => Ok(()),
-    }
+    let added = after.difference(&before).next();
+    added.map_or(Ok(()), |what| require_readers(system, what))
+}
+
+/// Refuses to store `what` until all nodes can read it. A node of version 0.1.0 would count the
+/// value as damaged, or leave out the setting that contains it.
+pub(crate) fn require_readers(system: &System, what: &str) -> Result<(), SettingsError> {
+    let checked = system.options().versions.require(RELEASE_0_2);
+    checked.map_err(|why| SettingsError::Conflict(format!("not all nodes can read {what}: {why}")))
 }
 
 /// Stores a change, and makes all nodes read it.

@@ -4,10 +4,8 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use muster_actors::System;
-use muster_actors::requests::Request;
-use muster_api::rpc::{query_all_within, requests};
+use muster_api::rpc::requests;
 use muster_tenant_state::domains::StoredDomains;
-use muster_tenant_state::settings::SettingsError;
 
 requests! {
     state: Counters;
@@ -32,26 +30,12 @@ requests! {
     /// The node measures the archives and files of some addresses of a domain.
     "measure-storage" READ: MeasureStorage(page: crate::usage::StoragePage) -> crate::usage::MeasuredPage =
         |node| crate::usage::measure(&node.system, page).await;
-    /// A node of version 0.1.0 does not know this request: see [`require_upgraded`].
-    "is-upgraded": IsUpgraded -> bool = |_| Ok(true);
     /// The node reads the changed delivery rules, and answers with its counters of one list.
     "rules": ReadRules(owner: String) -> HashMap<String, u64> = |node| {
         let is_read = node.system.reload_groups().await;
         let list = node.system.options().rules.list(&owner).unwrap_or_default();
         is_read.then(|| list.counts().collect()).ok_or_else(|| "the store has failed".into())
     };
-}
-
-/// Refuses to store `what` while a node of version 0.1.0 may run. That node would count the value as
-/// damaged, or leave out the setting that contains it.
-pub(crate) async fn require_upgraded(system: &System, what: &str) -> Result<(), SettingsError> {
-    let answers = query_all_within(system, &IsUpgraded, IsUpgraded::TIME_MAX).await;
-    match answers.into_iter().find(|(_, answer)| answer.is_none()) {
-        Some((node, _)) => Err(SettingsError::Conflict(format!(
-            "the node {node} has not confirmed that it can read {what}; try again when all nodes are upgraded and answer"
-        ))),
-        None => Ok(()),
-    }
 }
 
 /// The counts of a node that belong to domains. They are collected when the domains change, so the

@@ -51,3 +51,4 @@ pub mod stun_turn;
 pub(crate) mod suspension;
 pub(crate) mod topology;
 pub mod upload;
+pub mod versions;

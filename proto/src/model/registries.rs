@@ -9,6 +9,7 @@ use crate::model::rules::LiveRules;
 use crate::model::runtime_settings::LiveSettings;
 use crate::model::suspension::SuspensionReason;
 use crate::model::topology::Sites;
+use crate::model::versions::Versions;
 use crate::stanza::{Condition, Kind, PresenceType, Stanza, StanzaError};
 
 /// This node's copies of stored data. Clones share them.
@@ -26,6 +27,8 @@ pub struct Registries {
     pub listed_senders: crate::model::rules::block_lists::ListedSenders,
     /// The other sites and the homes of addresses.
     pub sites: Sites,
+    /// The oldest versions among the nodes and the sites.
+    pub versions: Versions,
     /// The date by which old messages, files and events are deleted.
     pub retention_clock: RetentionClock,
     /// The lengths of the queues of webhooks.

@@ -66,17 +66,19 @@ impl World {
         self.events
             .extend(rooms.map(|it| Event::Room(it.clone(), room::Input::GroupsChanged)));
         if !affected.rule_owners.is_empty() {
-            self.events.extend(
-                self.rooms
-                    .keys()
-                    .map(|it| Event::Room(it.clone(), room::Input::GroupsChanged)),
-            );
-            self.events.extend(
-                self.sessions
-                    .keys()
-                    .map(|it| Event::Session(it.clone(), Input::GroupsChanged)),
-            );
+            self.wake_all();
         }
+        self.run();
+    }
+
+    /// Tells all machines in memory that the registries have changed.
+    pub fn wake_all(&mut self) {
+        let rooms = self.rooms.keys();
+        self.events
+            .extend(rooms.map(|it| Event::Room(it.clone(), room::Input::GroupsChanged)));
+        let accounts = self.sessions.keys();
+        self.events
+            .extend(accounts.map(|it| Event::Session(it.clone(), Input::GroupsChanged)));
         self.run();
     }
 

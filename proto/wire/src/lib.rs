@@ -29,7 +29,8 @@
 //! of such an entity.
 //!
 //! State of features needs none of this: `hooks/state.rs` sends it as JSON, and carries state along
-//! that it does not know.
+//! that it does not know. But an older node does not enforce such state. If that can leak or lose
+//! data, the feature waits for the end of the upgrade: see `muster_proto::versions`.
 //!
 //! # What is stored
 //! Documents are JSON and stanzas are XML, so they name their fields. A new field has

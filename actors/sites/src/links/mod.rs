@@ -13,6 +13,7 @@ mod multiplexer;
 pub(crate) mod reads;
 pub(crate) mod table;
 pub(crate) mod tls;
+mod versions;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -20,13 +21,14 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
-use futures_util::future::{Either, join_all, select};
+use futures_util::future::{Either, join, join_all, select};
 use muster_actors::System;
 use muster_backoff::Backoff;
 use muster_cluster::simulation::{self, Environment};
 use muster_cluster::{Member, State};
 use muster_proto::site::greeting::{RefusalReason, SiteRefusal, SiteVersion};
 use muster_proto::site::{SiteId, SiteTable};
+use muster_proto::versions::UNREPORTED;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Semaphore, mpsc, watch};
@@ -90,6 +92,8 @@ pub(crate) struct SiteLink {
     pub(crate) requests: RequestQueue,
     /// Whether the link is down. Requests that wait for a connection end then.
     pub(crate) is_down: watch::Sender<bool>,
+    /// The oldest version of records at that site. `None` until the first heartbeat is answered.
+    oldest_version: watch::Sender<Option<u8>>,
     health: Mutex<LinkHealth>,
 }
 
@@ -202,9 +206,10 @@ impl SiteLink {
         muster_site_link_up(self.name.clone()).set(0.0);
 
         let watching = Box::pin(self.watch(links));
-        let connecting = Box::pin(self.keep_connected(links));
+        let connecting = Box::pin(join(self.keep_connected(links), self.follow_version(links)));
         if let Either::Left((true, _)) = select(watching, connecting).await {
             self.set_down(links, true);
+            links.options.versions.remove_site(self.site);
             // The recorder cannot remove a series, and no alert must fire for a removed site.
             muster_site_link_up(self.name.clone()).set(f64::NAN);
         }
@@ -279,8 +284,12 @@ impl Links {
                     name: entry.name.clone(),
                     requests: RequestQueue::default(),
                     is_down: watch::Sender::new(false),
+                    oldest_version: watch::Sender::new(None),
                     health: Mutex::new(health),
                 });
+                self.options
+                    .versions
+                    .set_site(site, &entry.name, UNREPORTED);
 
                 let links = self.clone();
                 let running = link.clone();

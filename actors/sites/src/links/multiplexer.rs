@@ -71,6 +71,10 @@ enum Message {
     /// The answer, with the table of sites if its digest differs.
     Pong {
         table: Option<SiteTable>,
+        /// The oldest version of records among the nodes of the site. A greeting has only that of
+        /// one node, and does not change when the others are upgraded.
+        #[serde(default)]
+        oldest_version: u8,
     },
     Request {
         id: u64,
@@ -252,7 +256,13 @@ impl AskingSide<'_> {
         loop {
             let (message, _) = reader.next().await?;
             match message {
-                Message::Pong { table } => {
+                Message::Pong {
+                    table,
+                    oldest_version,
+                } => {
+                    self.link.oldest_version.send_if_modified(|known| {
+                        known.replace(oldest_version) != Some(oldest_version)
+                    });
                     if let Some(pong) = self.pong.take() {
                         drop(pong.send(table));
                     }
@@ -460,6 +470,7 @@ impl Links {
                         .filter(|table| digest(table) != theirs);
                     Message::Pong {
                         table: table.map(Arc::unwrap_or_clone),
+                        oldest_version: self.options.versions.of_cluster(),
                     }
                 }
                 Message::Request { id, name, body } => {

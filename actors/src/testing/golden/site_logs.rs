@@ -1,13 +1,13 @@
 //! The records of the logs between sites.
 
 use muster_cluster::{Epoch, Slot};
+use muster_proto::BareJid;
 use muster_proto::machine::{Arrival, Input, Timestamp};
 use muster_proto::session::Session;
 use muster_proto::site::entry::Class;
 use muster_proto::site::link::Cursor;
 use muster_proto::site::outbox::{self, Append, Change, Outbox, Segment};
 use muster_proto::site::{Partition, SiteId};
-use muster_proto::{BareJid, wire};
 use serde_json::{from_value, json};
 
 use super::{Record, samples};
@@ -82,14 +82,5 @@ pub(super) fn records() -> Vec<Record> {
         },
         (),
     ));
-    let since_10 = |Record {
-                        message,
-                        encode,
-                        reencode,
-                    }| Record {
-        message,
-        encode: Box::new(move |message| encode(message).filter(|_| wire::version() >= 10)),
-        reencode,
-    };
-    records.into_iter().map(since_10).collect()
+    records
 }

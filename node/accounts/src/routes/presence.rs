@@ -14,7 +14,7 @@ use muster_actors::requests::RequestError;
 use muster_api::addresses::{GivenAddress, PathAddress};
 use muster_api::asking::inspect;
 use muster_api::caller::Caller;
-use muster_api::error::{ApiError, check_recent};
+use muster_api::error::{ApiError, check_stanza};
 use muster_api::forwarding::{self, is_forwarded};
 use muster_api::reply::invalid_answer;
 use muster_api::site_calls::other_home;
@@ -26,6 +26,7 @@ use muster_proto::ns;
 use muster_proto::session::published_presence::{publication, withdrawal};
 use muster_proto::site::SiteId;
 use muster_proto::stanza::{PresenceType, Stanza};
+use muster_proto::versions::RELEASE_0_2;
 use muster_proto::xml::{Build, el};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -332,14 +333,18 @@ pub(super) async fn publish(
     }
 
     let account = users.existing(&jid).await?;
+    system.options().versions.require(RELEASE_0_2)?;
     let request = publication(&account, &presence, Duration::from_secs(seconds));
-    check_recent(system.request(request).await?)?;
+    check_stanza(system.request(request).await?)?;
     Ok(Json(Done {}))
 }
 
 pub(super) async fn withdraw(shared: Data<Shared>, PathAddress(jid): PathAddress) -> ApiResult {
     let (system, users) = users(&shared)?;
-    let request = withdrawal(&users.existing(&jid).await?);
-    check_recent(system.request(request).await?)?;
+    let account = users.existing(&jid).await?;
+    // An older node does not know the request, and its cluster has no published presence.
+    if system.options().versions.of_cluster() >= RELEASE_0_2 {
+        check_stanza(system.request(withdrawal(&account)).await?)?;
+    }
     Ok(Json(Done {}))
 }

@@ -112,14 +112,7 @@ pub async fn run(system: &System, config: &Config, state: &Arc<Fleet>) -> String
 fn check_nodes(system: &System) -> Result<(), MembershipError> {
     system
         .is_ready()
-        .map_err(|why| Refused(format!("this node is not ready: {why}")))?;
-    match system.nodes_without_sites().as_slice() {
-        [] => Ok(()),
-        old => Err(Refused(format!(
-            "these nodes run a version without sites: {}. Upgrade them, or remove them with `muster node remove`",
-            old.join(", ")
-        ))),
-    }
+        .map_err(|why| Refused(format!("this node is not ready: {why}")))
 }
 
 /// Reads the table, if this cluster is the primary site.

@@ -11,6 +11,8 @@ pub enum Refusal {
     RoomExistsHere,
     /// The room is not persistent.
     TemporaryRoom,
+    /// The room has subscribers, and a node or a site has a version without subscriptions.
+    NotUpgraded,
     /// The store shows that an earlier account of this name is being removed.
     BeingRemoved,
     /// A setting still gives a right to a removed account of this name.
@@ -43,6 +45,10 @@ impl Refusal {
             }
             Self::RoomExistsHere => "Muster has a room of this name that no import created.",
             Self::TemporaryRoom => "It is temporary, so it ends when its occupants leave.",
+            Self::NotUpgraded => {
+                "It has subscribers, and a node or a site last ran an older version. \
+                 Start the new version on all nodes of all sites, and import again."
+            }
             Self::BeingRemoved => {
                 "An earlier account of this name is being removed. Import again when a running node has finished that."
             }

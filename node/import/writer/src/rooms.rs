@@ -13,6 +13,7 @@ use muster_proto::room::ROOM;
 use muster_proto::room::affiliations::{Affiliation, Entry};
 use muster_proto::room::import::{ANNOUNCED_FIELD, ImportedRoom};
 use muster_proto::store::Write;
+use muster_proto::versions::RELEASE_0_2;
 
 use super::ledger::{self, Section, Units};
 use super::mechanisms::keep_spelling;
@@ -135,6 +136,9 @@ impl Import<'_> {
             );
         }
         let mut refusal = self.room_refusal(&room, is_new).await?;
+        if !source.subscribers.is_empty() && self.target.versions.require(RELEASE_0_2).is_err() {
+            refusal.get_or_insert(Refusal::NotUpgraded);
+        }
         if is_new && refusal.is_none() {
             // A user can create the room until its maintenance begins.
             let addresses = std::slice::from_ref(&address);

@@ -11,7 +11,7 @@ use muster_actors::requests::RequestError;
 use muster_api::ApiResult;
 use muster_api::addresses::{GivenAddress, PathAddress};
 use muster_api::caller::Caller;
-use muster_api::error::{ApiError, check_recent};
+use muster_api::error::{ApiError, check_stanza};
 use muster_api::state::Shared;
 use muster_features::account::restricted_requests::Restriction;
 use muster_proto::ns;
@@ -19,6 +19,7 @@ use muster_proto::options::Options;
 use muster_proto::session::indirect_receivers;
 use muster_proto::session::submitted_requests::{answer_in, envelope};
 use muster_proto::stanza::{IqType, Kind, Stanza};
+use muster_proto::versions::RELEASE_0_2;
 use muster_proto::xml::writer;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -165,6 +166,7 @@ pub(super) async fn send(
     if let Some(restriction) = Restriction::of(&payload, &to, options) {
         return Err(caller.forbidden(restriction.reason()));
     }
+    options.versions.require(RELEASE_0_2)?;
     let envelope = envelope(&users.existing(&jid).await?, kind, &to, &payload, time_max);
 
     let response = system.request_within(envelope, time_max).await;
@@ -182,6 +184,6 @@ pub(super) async fn send(
     if let Some(answer) = answer_in(&response) {
         return Ok(Json(UserAnswer::of(&answer)));
     }
-    check_recent(response)?;
+    check_stanza(response)?;
     Err(ApiError::unavailable("the account has given no answer"))
 }

@@ -25,6 +25,7 @@ use serde_json::{Map, Value};
 use utoipa::{IntoParams, ToSchema};
 
 use super::billing;
+use crate::cluster_settings::require_readers;
 use crate::domains::{DomainAdmin, DomainError, normal_name};
 
 /// The settings that the administrators of a domain may change. The others can use resources of the
@@ -58,7 +59,7 @@ const NEWER_KEYS: [&str; 6] = [
 ];
 
 /// Refuses a value that would make a node of an older version close the domain.
-async fn check_readable(shared: &Shared, settings: &Map<String, Value>) -> Result<(), ApiError> {
+fn check_readable(shared: &Shared, settings: &Map<String, Value>) -> Result<(), ApiError> {
     let settings = Value::Object(settings.clone());
     let is_set = |key: &&str| settings.pointer(key).is_some_and(|it| !it.is_null());
     let what = match NEWER_KEYS.into_iter().find(is_set) {
@@ -66,7 +67,7 @@ async fn check_readable(shared: &Shared, settings: &Map<String, Value>) -> Resul
         None if settings["room_creators"] == "admins" => "room_creators=admins".to_owned(),
         None => return Ok(()),
     };
-    Ok(crate::requests::require_upgraded(&system(shared)?, &what).await?)
+    Ok(require_readers(&system(shared)?, &what)?)
 }
 
 /// A page of domains.
@@ -364,7 +365,7 @@ pub(super) async fn add(
             .map_err(|why| ApiError::new(StatusCode::CONFLICT, why))?;
     }
 
-    check_readable(&shared, &settings).await?;
+    check_readable(&shared, &settings)?;
     admin(&shared)?.add(&name, settings, caller.draft()).await?;
     Ok(WithStatus(details(&caller, &shared, &name).await?))
 }
@@ -400,7 +401,7 @@ pub(super) async fn change(
         }
         super::settings::edit(&caller, &shared, Edit::Patch(&patch)).await?;
     } else {
-        check_readable(&shared, &changes).await?;
+        check_readable(&shared, &changes)?;
         admin(&shared)?.set(&name, changes, caller.draft()).await?;
     }
     Ok(Json(details(&caller, &shared, &name).await?))

@@ -283,7 +283,7 @@ async fn store(
     let newer = newer.map(|rule| format!("the rule {:?}", rule.name));
     let list = RuleList::new(&owner, given).map_err(ApiError::bad_request)?;
     if let Some(rule) = newer {
-        crate::requests::require_upgraded(&system, &rule).await?;
+        crate::cluster_settings::require_readers(&system, &rule)?;
     }
     // A misspelt group would leave a wall without effect.
     for id in list.groups() {

@@ -208,6 +208,7 @@ async fn every_collection_is_restored_except_those_of_processes() {
             "refresh-token",
             "room-occupants",
             "sent-password-links",
+            "site-versions",
             "usage-pass",
             "webhook-pauses"
         ]

@@ -10,12 +10,14 @@ use muster_proto::accounts::{Change, records, stored};
 use muster_proto::ns;
 use muster_proto::sasl::Credentials;
 use muster_proto::store::{Key, Write};
-use muster_proto::wire::NEXT;
+use muster_proto::versions::RELEASE_0_2;
+use muster_proto::wire::{NEXT, OLDEST};
 
 use crate::testing::{Client, World};
 
 const JULIET: &str = "juliet@capulet.lit";
 const ROOM: &str = "coven@conference.capulet.lit";
+const NURSE: &str = "nurse@capulet.lit/phone";
 /// Stands for a line break in the name of a field.
 const LINE_BREAK: &str = "\\n";
 
@@ -64,6 +66,7 @@ fn world() -> World {
         ),
     );
     open_room(&mut world, juliet);
+    add_subscriber(&mut world, juliet);
     world.closes(juliet);
     world.says(
         romeo,
@@ -113,6 +116,27 @@ fn open_room(world: &mut World, juliet: Client) {
     );
 }
 
+/// The nurse subscribes to the room, and misses a message.
+fn add_subscriber(world: &mut World, juliet: Client) {
+    let set = |payload: String| format!("<iq to='{ROOM}' type='set' id='5'>{payload}</iq>");
+    let field = "<field var='allow_subscription'><value>1</value></field>";
+    let form = format!("<x xmlns='jabber:x:data' type='submit'>{field}</x>");
+    let query = format!("<query xmlns='{}'>{form}</query>", ns::MUC_OWNER);
+    world.says(juliet, &set(query));
+
+    let nurse = world.enter(NURSE);
+    let event = "<event node='urn:xmpp:mucsub:nodes:messages'/>";
+    let request = format!(
+        "<subscribe xmlns='{}' nick='n'>{event}</subscribe>",
+        ns::MUCSUB
+    );
+    world.says(nurse, &set(request));
+    world.closes(nurse);
+
+    let message = format!("<message to='{ROOM}' type='groupchat'><body>Anon</body></message>");
+    world.says(juliet, &message);
+}
+
 /// The writes that create a store, one on each line: collection, owner, name or id, value.
 fn lines(writes: Vec<Write>) -> String {
     let line = |write: Write| {
@@ -153,8 +177,15 @@ fn read(text: &str) -> World {
     world
 }
 
-/// Checks that all stored data is found.
-fn holds(mut world: World) {
+/// Checks that all stored data of this version is found.
+fn holds(mut world: World, version: u8) {
+    if version >= RELEASE_0_2 {
+        let nurse = world.bind(NURSE);
+        world.says(nurse, "<presence/>");
+        let heard = world.hears_xml(nurse).concat();
+        assert!(heard.contains("<body>Anon</body>"), "{heard}");
+    }
+
     let juliet = world.bind("juliet@capulet.lit/balcony");
     world.says(
         juliet,
@@ -210,6 +241,8 @@ fn later(text: &str) -> String {
         Some((key, _)) if key.starts_with(CREDENTIALS.name) || key.ends_with("\\nc") => {
             format!("{line}\n")
         }
+        // The values of this map are texts.
+        Some((key, _)) if key.ends_with("\tsettings") => format!("{line}\n"),
         Some((key, value)) if value.starts_with('{') => {
             let value: serde_json::Value = serde_json::from_str(value).unwrap();
             format!("{key}\t{}\n", with_more(value))
@@ -277,11 +310,13 @@ fn settings_keep_their_place_in_the_stored_configuration() {
 #[test]
 fn stores_on_file_and_of_a_later_version_are_read() {
     let mut now = lines(world().store.writes());
+    holds(read(&now), NEXT - 1);
+    holds(read(&later(&now)), NEXT - 1);
+
     if std::env::var("GOLDEN").is_ok_and(|what| what == "write") {
         std::fs::write(file(NEXT - 1), &now).unwrap();
     }
     if cfg!(feature = "next-version") {
-        holds(read(&now));
         now = std::fs::read_to_string(file(NEXT - 1)).unwrap();
     }
     assert_eq!(
@@ -289,9 +324,10 @@ fn stores_on_file_and_of_a_later_version_are_read() {
         std::fs::read_to_string(file(NEXT - 1)).unwrap(),
         "muster_proto::wire says what may change"
     );
-    for text in (0..NEXT).filter_map(|version| std::fs::read_to_string(file(version)).ok()) {
-        holds(read(&text));
-        holds(read(&later(&text)));
+    for version in OLDEST..NEXT {
+        let text = std::fs::read_to_string(file(version)).unwrap();
+        holds(read(&text), version);
+        holds(read(&later(&text)), version);
         let credentials = text
             .lines()
             .find(|line| line.starts_with(CREDENTIALS.name))

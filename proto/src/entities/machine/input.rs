@@ -78,6 +78,7 @@ pub enum Input {
     #[serde(skip)]
     Shutdown,
     /// The node has read a change of the shared groups or the rules that can concern this entity.
+    /// An account also gets this when a node of an older version has joined.
     #[serde(skip)]
     GroupsChanged,
     /// A step of the repair after a cut from another site.

@@ -17,6 +17,7 @@ use crate::entities::machine::{Env, Step};
 use crate::model::accounts::references::is_local;
 use crate::model::authorization::Requester;
 use crate::model::mucsub::{self, ALLOW_FIELD, Subscription};
+use crate::model::versions::RELEASE_0_2;
 use crate::ns;
 use crate::stanza::{Condition, Stanza, StanzaError};
 use crate::store::Write;
@@ -89,6 +90,9 @@ impl Room {
         sender: &Requester,
         step: &mut Step<'_, Self>,
     ) -> Result<(), StanzaError> {
+        // An older node would not end the subscription when it removes the account.
+        step.options.versions.require(RELEASE_0_2)?;
+
         let is_server = step.options.is_host_address(sender);
         let client = |user: &BareJid| match iq.from.clone().map(FullJid::try_from) {
             Some(Ok(from)) if from.to_bare() == *user => Ok(from),

@@ -427,7 +427,10 @@ impl Machine for Session {
             // This message was unacknowledged when the entity stopped, and the snapshot
             // could not be used.
             Input::Undelivered(stanza) => self.redeliver_saved(stanza, step),
-            Input::GroupsChanged => self.follow_groups(step),
+            Input::GroupsChanged => {
+                self.expire_publication(step);
+                self.follow_groups(step);
+            }
             Input::Repair(repair) => self.repair(repair, step),
             Input::NodeLost(node) => self.node_lost(node, step),
             Input::AddressesLost(lost) => {

@@ -14,6 +14,7 @@ use super::{Change, Session};
 use crate::entities::events::{admit_sent, sessions};
 use crate::entities::hooks::{Cx, Event, FeatureChange, Filter, State, Verdict};
 use crate::entities::machine::{ClusterTime, Env, Machine, Step};
+use crate::model::versions::RELEASE_0_2;
 use crate::ns;
 use crate::stanza::{Condition, IqType, PresenceType, Stanza, StanzaError};
 use crate::xml::{Build, el};
@@ -127,6 +128,7 @@ impl Session {
         step: &mut Step<'_, Self>,
     ) -> Result<(), StanzaError> {
         self.check_active(step)?;
+        step.options.versions.require(RELEASE_0_2)?;
 
         let mut presence = presence.with_from(self.api_address());
         let mut cx = Cx::of_account(self, step);
@@ -163,9 +165,12 @@ impl Session {
         Ok(())
     }
 
-    /// Ends the published presence at its expiry.
+    /// Ends the published presence at its expiry, or when an older node has joined. That node could
+    /// take the account over, and would never end the presence.
     pub(super) fn expire_publication(&mut self, step: &mut Step<'_, Self>) {
-        if self.publication().is_some_and(|it| it.until <= step.now) {
+        let has_older_node = || step.options.versions.of_cluster() < RELEASE_0_2;
+        let has_ended = |it: &Publication| it.until <= step.now || has_older_node();
+        if self.publication().is_some_and(has_ended) {
             self.end_publication(step);
         }
     }

@@ -268,6 +268,33 @@ fn the_next_version_continues_the_sessions_and_the_previous_one_delivers_their_m
     }
 }
 
+/// The nodes begin with version 0.1.0. The second one counts also while it is down.
+#[cfg(not(feature = "next-version"))]
+#[test]
+fn a_subscription_waits_for_the_upgrade_of_the_last_node() {
+    let script = Script {
+        two_versions: true,
+        ..nodes(2)
+    };
+    with_waiting_message(0, script, async |scene, ids| {
+        stop_all(&scene).await;
+        start_node(&scene, 0).await;
+        let (mut client, _) = resume(&scene, 0, "u0", &ids[0]).await;
+        let request = format!(
+            "<iq type='set' id='s' to='new-{ROOM}'><subscribe xmlns='urn:xmpp:mucsub:0' nick='n'/></iq>"
+        );
+
+        client.send(&request).await.unwrap();
+        let answer = wait_for(&mut client, "id='s'").await;
+        assert!(answer.has("are upgraded"), "{}", answer.xml);
+
+        start_node(&scene, 1).await;
+        client.send(&request).await.unwrap();
+        let answer = wait_for(&mut client, "id='s'").await;
+        assert_eq!(answer.attr("type"), Some("result"), "{}", answer.xml);
+    });
+}
+
 #[test]
 fn only_the_messages_continue_after_a_command_has_replaced_stored_data() {
     with_waiting_message(0, nodes(1), async |scene, ids| {

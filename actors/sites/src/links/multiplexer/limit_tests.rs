@@ -69,7 +69,12 @@ fn fuzz_messages_of_a_site() {
     let samples = [
         frames(&request(1)),
         request(3),
-        Message::Pong { table }.encode().unwrap(),
+        Message::Pong {
+            table,
+            oldest_version: 12,
+        }
+        .encode()
+        .unwrap(),
     ];
     let system = actix_rt::System::new();
     fuzz(&samples, TREE_BYTES_MAX, |index, bytes| {

@@ -9,7 +9,7 @@ use jid::BareJid;
 use muster_actors::{
     MAINTENANCE_REQUESTS, MaintenanceRequest, RequestState, invalidate_snapshots, now,
 };
-use muster_cluster::{Epoch, RegisterError, admission};
+use muster_cluster::{Epoch, RegisterError, View, admission};
 use muster_proto::accounts::{AccountEnvironment, AccountError, LOCK, with_lock};
 use muster_proto::domains::{DOMAINS, DomainState};
 use muster_proto::hooks::FEATURES;
@@ -592,11 +592,11 @@ impl Target<'_> {
     }
 
     async fn epoch(&self) -> Result<Epoch> {
-        patiently(async || {
-            admission::epoch(&*self.storage.register())
-                .await
-                .map_err(unavailable)
-        })
-        .await
+        Ok(self.view().await?.epoch)
+    }
+
+    pub(super) async fn view(&self) -> Result<View> {
+        let register = self.storage.register();
+        patiently(async || admission::load(&*register).await.map_err(unavailable)).await
     }
 }

@@ -39,6 +39,7 @@ use muster_proto::site::SiteTable;
 use muster_proto::site::table::SITES;
 use muster_proto::store::catalogue::Table;
 use muster_proto::store::{CLUSTER, Page, Select, StoreError, Write};
+use muster_proto::versions::Versions;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 
@@ -92,6 +93,8 @@ pub struct Target<'a> {
     pace: Pace,
     /// The table of sites, if the store belongs to a site.
     sites: Option<SiteTable>,
+    /// The versions of the nodes and the sites, as the store had them when the command began.
+    pub versions: Versions,
     /// The addresses that this site must not change, with the reasons.
     refusals: RefCell<HashMap<BareJid, Refusal>>,
 }
@@ -143,10 +146,13 @@ impl<'a> Target<'a> {
             lockstep: Lockstep::default(),
             pace: Pace::new(),
             sites: None,
+            versions: Versions::default(),
             refusals: RefCell::default(),
         };
 
         target.sites = target.read(SITES.get(CLUSTER)).await?;
+        target.versions.set_nodes(target.view().await?.versions());
+        target.read_site_versions().await?;
         if !is_dry_run {
             target.await_other_command().await?;
         }

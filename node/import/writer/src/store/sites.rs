@@ -7,10 +7,11 @@
 use jid::BareJid;
 use muster_actors::now;
 use muster_proto::options::HostKind;
-use muster_proto::site::SiteId;
 use muster_proto::site::homes::HomeState;
 use muster_proto::site::homes::stored::{self, StoredHome};
-use muster_proto::store::Write;
+use muster_proto::site::{SiteId, SiteTable};
+use muster_proto::store::{CLUSTER, Write};
+use muster_proto::versions::{SITE_VERSIONS, UNREPORTED};
 
 use super::{Target, patiently};
 use crate::jobs::JobKind;
@@ -67,6 +68,16 @@ impl Target<'_> {
             .borrow_mut()
             .extend(refusal.map(|reason| (address.clone(), reason)));
         Ok(refusal)
+    }
+
+    /// Adds the stored reports of the other sites to [`Target::versions`].
+    pub(super) async fn read_site_versions(&self) -> Result {
+        for (id, site) in self.sites.iter().flat_map(SiteTable::peers) {
+            let stored = SITE_VERSIONS.get(CLUSTER, &id.0.to_string());
+            let version = self.read(stored).await?.unwrap_or(UNREPORTED);
+            self.versions.set_site(id, &site.name, version);
+        }
+        Ok(())
     }
 
     async fn home(&self, address: &BareJid) -> Result<StoredHome> {

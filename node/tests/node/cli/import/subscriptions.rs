@@ -123,6 +123,32 @@ fn a_subscriber_of_ejabberd_gets_a_push_and_each_message_once_and_writes() {
 }
 
 #[test]
+fn a_room_with_subscribers_is_left_out_until_the_nodes_are_upgraded() {
+    let server = Server::of_customer();
+    drop(server.start());
+    // The node has last run with version 0.1.0.
+    actix_rt::System::new().block_on(async {
+        let store = storage::open(&server.scene.config().storage).await.unwrap();
+        let register = store.register();
+        let mut view = muster_cluster::admission::load(&*register).await.unwrap();
+        view.members[0].messages = 11;
+        let bytes = serde_json::to_vec(&view).unwrap();
+        let replaced = register.compare_and_set(view.epoch, view.epoch, bytes);
+        assert!(replaced.await.unwrap());
+        store.close().await;
+    });
+
+    let rows = hall("{persistent,true}", &[("bob", "Bob")]);
+    let report = server.import_dump(&rows);
+    assert!(report.contains("It has subscribers"), "{report}");
+    let _node = server.start();
+    assert!(!subscriptions(&mut server.user("bob")).contains(HALL));
+
+    server.import_dump(&rows);
+    assert!(subscriptions(&mut server.user("bob")).contains(HALL));
+}
+
+#[test]
 fn messages_of_both_servers_between_two_runs_arrive_once() {
     let server = Server::of_customer();
     let first =

@@ -6,6 +6,7 @@ mod delivery;
 mod destruction;
 mod requests;
 mod unconfirmed;
+mod upgrades;
 
 use muster_proto::stanza::Stanza;
 use muster_proto::{mucsub, ns};

@@ -68,6 +68,25 @@ fn contacts_see_it_until_the_expiry_of_its_last_renewal() {
 }
 
 #[test]
+fn it_ends_when_an_older_node_joins_and_is_refused_until_the_upgrade() {
+    let (mut world, romeo) = without_juliet();
+    publish(&mut world, ACCOUNT, "In a call");
+    world.hears(romeo);
+
+    world.options.versions.set_nodes([(12, "new"), (11, "old")]);
+    world.wake_all();
+    assert_eq!(hears(&mut world, romeo), [UNAVAILABLE]);
+
+    let refusal = try_publish(&mut world, ACCOUNT, "In a call");
+    assert_eq!(condition(&refusal), Condition::ResourceConstraint);
+    assert_eq!(hears(&mut world, romeo), [""; 0]);
+
+    world.options.versions.set_nodes([(12, "new"), (12, "old")]);
+    publish(&mut world, ACCOUNT, "In a call");
+    assert_eq!(hears(&mut world, romeo), [AVAILABLE]);
+}
+
+#[test]
 fn it_stands_beside_the_clients_of_the_user() {
     let (mut world, romeo) = without_juliet();
     publish(&mut world, ACCOUNT, "In a call");
