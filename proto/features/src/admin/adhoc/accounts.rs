@@ -9,7 +9,7 @@ use muster_proto::options::Domain;
 use muster_proto::stanza::StanzaError;
 
 use super::call::Call;
-use super::{Command, accounts_field, bad_request, form, sequence};
+use super::{ACCOUNT_FIELDS, Command, accounts_field, bad_request, form, sequence};
 
 /// Creates an account.
 pub(super) struct AddUser;
@@ -49,10 +49,12 @@ pub(super) fn account_in(call: &Call, form: &Form) -> Result<BareJid, StanzaErro
 
 /// The addresses that a form names: at least one.
 fn jids_in(form: &Form) -> Result<Vec<Jid>, StanzaError> {
-    let jids = form
-        .jids("accountjids")
-        .map_err(|_| bad_request("bad-payload"))?
-        .unwrap_or_default();
+    let mut jids = Vec::new();
+    for var in ACCOUNT_FIELDS {
+        let named = form.jids(var).map_err(|_| bad_request("bad-payload"))?;
+        jids.extend(named.unwrap_or_default());
+    }
+
     if jids.is_empty() {
         Err(bad_request("bad-payload").text("accountjids is missing"))
     } else {

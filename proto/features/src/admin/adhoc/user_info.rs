@@ -1,8 +1,6 @@
 //! Commands that report on accounts in use (XEP-0133 §4.9, §4.10). They ask the
 //! session of each account.
 
-use std::collections::BTreeSet;
-
 use jid::BareJid;
 use minidom::Element;
 use muster_proto::authorization::Scope;
@@ -18,7 +16,7 @@ use muster_proto::stanza::{Condition, IqType, Kind, Stanza, StanzaError};
 use muster_proto::xml::{Build, el};
 
 use super::call::Call;
-use super::{ACCOUNT_FIELDS, Command, accounts, accounts_field, bad_request, form};
+use super::{Command, accounts, bad_request, form};
 use crate::account::last_activity;
 
 /// The maximum number of accounts in one request for last logins.
@@ -91,6 +89,13 @@ fn query_account<M: Responder>(
     );
 }
 
+/// Offers both names for the account. XEP-0133 and ejabberd differ, and clients fill in only a
+/// field that they know and that the form has.
+fn with_account_fields(form: Form) -> Form {
+    form.field(Field::new(FieldKind::JidSingle, "accountjid").label("The Jabber ID"))
+        .field(Field::new(FieldKind::JidMulti, "accountjids").label("Or enter it here"))
+}
+
 impl<M: Responder> Command<M> for LastLogin {
     fn scope(&self) -> Scope {
         Scope::Read
@@ -101,7 +106,7 @@ impl<M: Responder> Command<M> for LastLogin {
             "Getting a User's Last Login Time",
             "Fill out this form to get a user's last login time.",
         );
-        Some(form.field(accounts_field("The accounts")))
+        Some(with_account_fields(form))
     }
 
     fn run(&self, cx: &mut Cx<'_, '_, M>, call: Call, form: &Form) -> Result<(), StanzaError> {
@@ -171,23 +176,12 @@ impl<M: Responder> Command<M> for Statistics {
             "Getting User Statistics",
             "Fill out this form to gather user statistics.",
         );
-        let account =
-            Field::new(FieldKind::JidSingle, "accountjid").label("The Jabber ID for statistics");
-        // XEP-0133 §4.10 names the first field. Some clients fill in the second one, as in
-        // the other commands.
-        let alternative = Field::new(FieldKind::JidMulti, "accountjids").label("Or enter it here");
-        Some(form.field(account).field(alternative))
+        Some(with_account_fields(form))
     }
 
     fn run(&self, cx: &mut Cx<'_, '_, M>, call: Call, form: &Form) -> Result<(), StanzaError> {
-        let named = ACCOUNT_FIELDS
-            .into_iter()
-            .flat_map(|var| form.values(var).unwrap_or_default())
-            .filter(|jid| !jid.is_empty());
-        let named = named
-            .map(|jid| call.account(&jid::Jid::new(jid).map_err(|_| bad_request("bad-payload"))?));
-        let mut named = named.collect::<Result<BTreeSet<_>, _>>()?;
-        let account = named.pop_first().filter(|_| named.is_empty());
+        let mut named = accounts::accounts_in(&call, form)?;
+        let account = named.pop().filter(|_| named.is_empty());
         let account = account
             .ok_or_else(|| bad_request("bad-payload").text("Please name exactly one account."))?;
         call.require_reachable(&account, cx.step)?;

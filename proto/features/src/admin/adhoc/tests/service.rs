@@ -183,16 +183,11 @@ fn the_last_login_and_the_clients_of_an_account_are_reported() {
             .to_vec()
     };
     let at = muster_proto::datetime::stamp(office.world.now);
-    assert_eq!(
-        told(
-            &mut office,
-            "get-user-lastlogin",
-            "accountjids",
-            "lastlogin"
-        ),
-        std::slice::from_ref(&at)
-    );
     for var in ACCOUNT_FIELDS {
+        assert_eq!(
+            told(&mut office, "get-user-lastlogin", var, "lastlogin"),
+            std::slice::from_ref(&at)
+        );
         assert_eq!(
             told(&mut office, "user-stats", var, "onlineresources"),
             ["balcony"]
