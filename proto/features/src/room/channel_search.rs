@@ -1,4 +1,5 @@
 //! Public rooms: the list of a conference domain (XEP-0045 §6.3) and the search in it (XEP-0433).
+//! The administrators of the domain also get its hidden rooms in the list.
 //! Both return pages (XEP-0059), so that no response is too large for a client.
 
 mod occupants;
@@ -164,10 +165,14 @@ fn answer<M: Responder>(
     write: impl FnOnce(&[PublicRoom], Element, bool) -> Element + Send + 'static,
 ) -> IqAnswer {
     let service = iq.to.as_ref().map_or("", |to| to.domain().as_str());
-    let is_outsider = |from| cx.step.options.is_outsider(&Requester::of(from), service);
+    let options = cx.step.options;
+    let user = iq.from.as_ref().map(Requester::of);
+    let user = user.as_ref();
     let search = Search {
         owner: service.to_owned(),
-        is_of_outsider: iq.from.as_ref().is_none_or(is_outsider),
+        is_of_outsider: user.is_none_or(|it| options.is_outsider(it, service)),
+        with_hidden: filter == Filter::PublicRooms
+            && user.is_some_and(|it| options.administers(it, service)),
         filter,
         after: page
             .before
@@ -473,6 +478,36 @@ mod tests {
             !asks(&mut rooms(2, "Hall"), &items("")).contains("<set"),
             "a short list is whole"
         );
+    }
+
+    #[test]
+    fn only_the_administrators_of_a_domain_get_its_hidden_rooms() {
+        let mut world = rooms(1, "Hall");
+        let address = "vault@conference.capulet.lit".parse().unwrap();
+        let hidden = ROOMS.set("conference.capulet.lit", &address, &Listing::default());
+        world.store.write(&[hidden]).unwrap();
+        let list = format!("<query xmlns='{}'/>", ns::DISCO_ITEMS);
+        let search = format!(
+            "<search xmlns='{}'><x xmlns='jabber:x:data' type='submit'>\
+             <field var='all'><value>1</value></field></x></search>",
+            ns::CHANNEL_SEARCH
+        );
+
+        for (user, payload, gets_hidden) in [
+            ("admin@capulet.lit/desk", &list, true),
+            ("admin@capulet.lit/phone", &search, false),
+            ("juliet@capulet.lit/balcony", &list, false),
+            ("admin@montague.lit/desk", &list, false),
+        ] {
+            let client = world.enter(user);
+            world.says(
+                client,
+                &format!("<iq to='conference.capulet.lit' type='get' id='q'>{payload}</iq>"),
+            );
+            let heard = world.hears_xml(client).concat();
+            assert!(heard.contains("r000@"), "{user}: {heard}");
+            assert_eq!(heard.contains("vault@"), gets_hidden, "{user}: {heard}");
+        }
     }
 
     #[test]

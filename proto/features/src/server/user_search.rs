@@ -193,6 +193,7 @@ fn handle_search(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaErr
         is_backwards: false,
         limit: RESULTS_MAX,
         is_of_outsider: false,
+        with_hidden: false,
     };
     cx.step.gather(
         read.select(),

@@ -53,6 +53,9 @@ pub struct Search {
     /// learn this, so [`Search::matches`] filters their replies.
     #[serde(skip)]
     pub is_of_outsider: bool,
+    /// Whether [`Filter::PublicRooms`] also selects the hidden rooms, for an administrator.
+    #[serde(default, with = "crate::wire::Since::<12>")]
+    pub with_hidden: bool,
 }
 
 /// The list and the conditions of a [`Search`].
@@ -228,7 +231,7 @@ impl Search {
             description,
             ..
         } = entry.listing();
-        public
+        (public || self.with_hidden)
             && !(domain_only && self.is_of_outsider)
             && self.rooms().is_none_or(|filter| {
                 let texts = [&name, &description, &entry.address]
@@ -471,6 +474,9 @@ impl<S: Store> Scan<'_, S> {
         let by_occupants = self.search.by_occupants().is_some();
         let (map, prefix) = if by_occupants {
             (LIST_TERMS.table, RANK)
+        } else if search.with_hidden {
+            // The index has no hidden rooms.
+            (ROOMS.table, "")
         } else {
             (LIST_ENTRIES.table, "")
         };
@@ -533,6 +539,7 @@ mod tests {
             is_backwards: false,
             limit: 1,
             is_of_outsider: false,
+            with_hidden: false,
         };
         let json = serde_json::to_string(&Summary {
             records: usize::MAX,

@@ -74,6 +74,7 @@ fn search(words: &str, occupants_min: usize, by_occupants: bool) -> Search {
         is_backwards: false,
         limit: 400,
         is_of_outsider: false,
+        with_hidden: false,
     }
 }
 
@@ -117,8 +118,14 @@ fn the_pages_of_an_index_have_the_matches_of_the_whole_list() {
         filter: Filter::PublicRooms,
         ..search("", 0, false)
     };
+    let with_hidden = Search {
+        with_hidden: true,
+        ..all.clone()
+    };
+    assert_eq!(at_sites(&[&whole], &with_hidden).entries.len(), 6_400);
     for search in [
         all,
+        with_hidden,
         search("rare boo", 0, false),
         search("书馆", 0, true),
         search("r00101@c", 0, false),
