@@ -35,6 +35,7 @@ const LAYERS: &[&[&str]] = &[
     &["model/suspension"],
     &["model/order"],
     &["model/classify"],
+    &["model/node_memberships"],
     &["model/lists"],
     &["model/imported"],
     &["model/sasl"],

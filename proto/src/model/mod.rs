@@ -27,6 +27,7 @@ pub mod lists;
 pub mod maintenance;
 pub mod mucsub;
 pub(crate) mod names;
+pub(crate) mod node_memberships;
 pub mod options;
 pub(crate) mod order;
 pub(crate) mod outsiders;

@@ -117,6 +117,8 @@ pub const PUBSUB_CONFIG: &str = "http://jabber.org/protocol/pubsub#node_config";
 pub const PUBSUB_AUTHORIZATION: &str = "http://jabber.org/protocol/pubsub#subscribe_authorization";
 /// The form that describes a node.
 pub const PUBSUB_METADATA: &str = "http://jabber.org/protocol/pubsub#meta-data";
+/// Spaces: nodes that group rooms (XEP-0503).
+pub const SPACES: &str = "urn:xmpp:spaces:0";
 /// Headers of stanzas (XEP-0131).
 pub const SHIM: &str = "http://jabber.org/protocol/shim";
 /// Internal elements of publish-subscribe: the nodes that a client wants, and

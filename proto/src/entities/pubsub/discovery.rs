@@ -2,14 +2,15 @@
 
 use minidom::Element;
 
+use super::config::Access;
 use super::container::NodeContainer;
 use super::managed;
-use super::nodes::{Node, Nodes};
+use super::nodes::{Affiliation, Node, Nodes};
 use super::requests::{not_found, sender};
 use super::rights::{self, may_read};
 use crate::base::disco::{Info, items};
 use crate::entities::hooks::Cx;
-use crate::form::{Field, FieldKind};
+use crate::form::{Field, FieldKind, Form};
 use crate::ns;
 use crate::stanza::{Stanza, StanzaError};
 
@@ -58,7 +59,33 @@ pub fn info<C: NodeContainer>(
     iq: &Stanza,
     name: &str,
 ) -> Result<Element, StanzaError> {
-    let node = find(cx, iq, name)?;
+    match find(cx, iq, name) {
+        Ok(node) => Ok(full_info(cx, node, name)),
+        Err(error) => {
+            let metadata = space_to_apply_for(cx, iq, name).ok_or(error)?;
+            Ok(describe(name, "", metadata))
+        }
+    }
+}
+
+/// The type and the access model of a private space, for a user who may ask to join it. Apps offer
+/// that only for a node that they recognise as a space (XEP-0503).
+fn space_to_apply_for<C: NodeContainer>(
+    cx: &Cx<'_, '_, C>,
+    iq: &Stanza,
+    name: &str,
+) -> Option<Form> {
+    let node = cx.session.node(name)?;
+    let config = &node.config;
+    let affiliation = rights::affiliation(cx.session, cx.step, node, iq.from.as_ref()?);
+
+    let may_apply = config.access == Access::Authorize
+        && !matches!(affiliation, Affiliation::Outcast | Affiliation::PublishOnly);
+    let is_shown = |name: &str| matches!(name, "type" | "access_model");
+    (config.kind == ns::SPACES && may_apply).then(|| config.values(ns::PUBSUB_METADATA, is_shown))
+}
+
+fn full_info<C: NodeContainer>(cx: &Cx<'_, '_, C>, node: &Node, name: &str) -> Element {
     let config = &node.config;
     let owners = Field::new(FieldKind::JidMulti, "pubsub#owner");
     let mut form = config
@@ -70,10 +97,14 @@ pub fn info<C: NodeContainer>(
         );
     managed::show_model(cx, node, &mut form);
 
-    Ok(Info::new("pubsub", "leaf", config.title.clone())
+    describe(name, &config.title, form)
+}
+
+fn describe(name: &str, title: &str, metadata: Form) -> Element {
+    Info::new("pubsub", "leaf", title.to_owned())
         .with_features([ns::PUBSUB])
-        .with_form(form)
-        .to_element(Some(name)))
+        .with_form(metadata)
+        .to_element(Some(name))
 }
 
 /// disco#items of one node: the names of its items.

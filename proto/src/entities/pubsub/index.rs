@@ -5,12 +5,13 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use jid::{BareJid, Jid};
+use jid::BareJid;
 use serde::{Deserialize, Serialize};
 
 use super::config::Access;
-use super::nodes::{Affiliation, Change, Node, Nodes, StorageUsage, Subscription};
+use super::nodes::{Affiliation, Change, Node, Nodes, StorageUsage};
 use super::origins::Origins;
+pub use crate::model::node_memberships::{Membership, PUBSUB_MEMBERSHIPS};
 use crate::model::options::Options;
 use crate::store::{Collection, Key, Map, Write};
 
@@ -18,9 +19,6 @@ crate::store::table! {
     /// The nodes of a service.
     pub PUBSUB_NODES: Map<BareJid, Listing> = "pubsub-nodes", Codec::JSON,
     owner: Domain, removal: Keep, moved: No, readers: None, damaged: Skip, flags: [Paged];
-    /// The nodes of services that name a user.
-    pub PUBSUB_MEMBERSHIPS: Map<BareJid, Membership> = "pubsub-memberships", Codec::JSON,
-    owner: Account, removal: Keep, moved: No, readers: None, damaged: Skip;
     /// The storage that each node of a creator takes.
     pub PUBSUB_USAGE: Map<BareJid, Usage> = "pubsub-usage", Codec::JSON,
     owner: Account, removal: Erase, moved: No, readers: None, damaged: Skip
@@ -39,15 +37,6 @@ pub struct Listing {
     /// An option of the node depends on the presence of its subscribers or publishers.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) needs_presence: bool,
-}
-
-/// The relation of a user to a node, in [`PUBSUB_MEMBERSHIPS`]. It is empty if the user has
-/// only published items.
-#[derive(Default, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Membership {
-    pub(super) affiliation: Affiliation,
-    pub(super) subscriptions: BTreeMap<Jid, Subscription>,
 }
 
 /// The storage that one node takes, in [`PUBSUB_USAGE`], or the sum for several nodes.

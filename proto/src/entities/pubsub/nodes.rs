@@ -15,6 +15,7 @@ use super::removal::{named_users, reason};
 use crate::base::codecs;
 use crate::base::sorted_map::SortedMap;
 use crate::entities::hooks::{FEATURES, State};
+pub use crate::model::node_memberships::{Affiliation, Subscription};
 use crate::model::sasl::Hash;
 use crate::ns;
 use crate::store::Write;
@@ -30,20 +31,6 @@ pub const ITEMS_MAX: usize = 1_000;
 /// The last item of a node is kept in memory up to this size. A larger one is read from the
 /// store for each reader.
 pub const LAST_BYTES_MAX: usize = 4 * 1024;
-
-/// The affiliation with a node (XEP-0060 §4.1), in rising order of permissions.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-#[allow(missing_docs)]
-pub enum Affiliation {
-    Outcast,
-    #[default]
-    None,
-    Member,
-    PublishOnly,
-    Publisher,
-    Owner,
-}
 
 impl Affiliation {
     const NAMES: [(&'static str, Self); 6] = [
@@ -70,16 +57,6 @@ impl Affiliation {
             .find(|(known, _)| *known == name)
             .map(|(_, affiliation)| *affiliation)
     }
-}
-
-/// A requested subscription (§4.2).
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Subscription {
-    /// An owner has to approve it.
-    Pending,
-    /// The subscriber gets notifications.
-    Subscribed,
 }
 
 /// All nodes of an account, or one node of a service.

@@ -17,6 +17,7 @@ use super::errors::malformed;
 use super::permissions::{fits_lists, has_distinct_nicks, keeps_an_owner};
 use super::register::revocations;
 use super::settings::Settings;
+use super::space::not_a_publisher;
 use super::subscribers::Subscribers;
 use super::{Room, Stage, payload};
 use crate::entities::hooks::FeatureChange;
@@ -183,6 +184,9 @@ impl Room {
         let form = Form::inside(&request)?.ok_or_else(|| malformed("there is no form in it"))?;
 
         let (mut config, mut settings) = self.declared_config(&form, step)?;
+        if self.guarded_space(settings.as_ref(), user, step).is_some() {
+            return Err(not_a_publisher());
+        }
         let items = self.declared_items(&request, &config, iq, step)?;
         self.check_items(&items, &config, iq, user, step)?;
         self.charge_configuration(&config, &items, user, step)?;

@@ -54,11 +54,20 @@ impl Room {
             .or_else(|| self.address.node().map(|node| node.to_string()))
             .unwrap_or_default();
 
+        // The operator's delivery rules can hide the subject from a user whom they separate from
+        // its author.
+        let with_content = is_described
+            && self.shows_content(user, env)
+            && !self.is_guarded_from(user, env)
+            && !self.hides_subject(user, env);
+        let space = self.space_form().filter(|_| with_content);
+
         let of_rules = announced(self.address.as_str(), env.options);
         let mut features = vec![ns::DISCO_INFO, ns::DISCO_ITEMS, ns::PING];
         let is_listed = self.is_findable_by(user, env);
         features.extend(type_features(&self.config, is_listed, self.is_lasting()));
         features.extend(self.allows_subscriptions().then_some(ns::MUCSUB));
+        features.extend(space.is_some().then_some(ns::SPACES));
         features.extend(of_rules.iter().map(String::as_str));
         features.extend(env.features.announced(AddressKind::Room));
         features.extend(env.options.archive_search.then_some(ns::FULL_TEXT));
@@ -69,17 +78,8 @@ impl Room {
         el("query", ns::DISCO_INFO)
             .child(identity(&name))
             .children_of(features.into_iter().map(feature))
-            .children_of(is_described.then(|| {
-                self.details(
-                    // The operator's delivery rules can hide the subject from a user whom they
-                    // separate from its author.
-                    self.shows_content(user, env)
-                        && !self.is_guarded_from(user, env)
-                        && !self.hides_subject(user, env),
-                    env,
-                )
-                .to_element()
-            }))
+            .children_of(is_described.then(|| self.details(with_content, env).to_element()))
+            .children_of(space.map(|form| form.to_element()))
     }
 
     /// The extended information about the room (XEP-0128). `with_content` adds the subject and the

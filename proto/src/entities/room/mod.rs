@@ -66,6 +66,7 @@ mod session_records;
 mod settings;
 mod shared_groups;
 mod site_repair;
+pub mod space;
 mod store_requests;
 mod stored_names;
 mod subscriber_events;

@@ -149,18 +149,21 @@ impl Room {
         }
 
         let becomes_persistent = config.persistent && !self.config.persistent;
+        let space = self.guarded_space(settings.as_ref(), user, step);
         let change = move |room: &mut Self, iq: Stanza, step: &mut Step<'_, Self>| {
             room.change_config(iq, config, settings, items, step);
         };
 
-        if becomes_persistent {
-            let user = user.clone();
-            self.with_domain_quota(iq, step, move |room, iq, step| {
-                room.with_quota(&user, iq, step, change);
-            });
-        } else {
-            change(self, iq, step)
-        }
+        let payer = user.clone();
+        self.with_space_right(space, user, iq, step, move |room, iq, step| {
+            if becomes_persistent {
+                room.with_domain_quota(iq, step, move |room, iq, step| {
+                    room.with_quota(&payer, iq, step, change);
+                });
+            } else {
+                change(room, iq, step);
+            }
+        });
     }
 
     /// The room's rate limit pays for each change that is broadcast. Removals are free.

@@ -34,8 +34,9 @@ use crate::model::archive::{HISTORY, Remains, id_of_copy};
 use crate::model::authorization::Requester;
 use crate::model::events::journal::JOURNAL_HEADS;
 use crate::model::imported::{DATA_SECTION, ENTRIES_SECTION, IMPORTED};
-use crate::model::lists::{Listing, ROOMS};
+use crate::model::lists::{ListQuery, Listing, ROOMS};
 use crate::model::profile::VCARD;
+use crate::model::site::reads::Gathered;
 use crate::ns;
 use crate::stanza::{Condition, IqType, Kind, Stanza, StanzaError};
 use crate::store::catalogue::{self, RecordOwner, Removal};
@@ -245,22 +246,49 @@ impl Room {
     ) where
         F: FnOnce(&mut Self, Result<T, StoreError>, Stanza, &mut Step<'_, Self>) + Send + 'static,
     {
-        self.writing.begin_change();
         let running = step.running(&request);
-
-        let answered =
-            move |room: &mut Self, reply: Result<T, StoreError>, step: &mut Step<'_, Self>| {
-                room.writing.end_change();
-
-                let trace = request.trace;
-                let before = step.out.effects.len();
-                then(room, reply, request, step);
-                traced(trace, &mut step.out.effects[before..]);
-
-                room.catch_up(step);
-            };
-
+        let answered = self.hold_changes(request, then);
         step.serve(running, |step| step.query(query, answered));
+    }
+
+    /// Like `query_before_change`, but asks all sites.
+    pub(super) fn gather_before_change<T: 'static, F>(
+        &mut self,
+        query: Select<T, ListQuery>,
+        request: Stanza,
+        step: &mut Step<'_, Self>,
+        then: F,
+    ) where
+        F: FnOnce(&mut Self, Result<Gathered<T>, StoreError>, Stanza, &mut Step<'_, Self>)
+            + Send
+            + 'static,
+    {
+        let running = step.running(&request);
+        let answered = self.hold_changes(request, then);
+        step.serve(running, |step| step.gather(query, answered));
+    }
+
+    /// Makes later changes wait until the returned continuation gets its answer.
+    fn hold_changes<A, F>(
+        &mut self,
+        request: Stanza,
+        then: F,
+    ) -> impl FnOnce(&mut Self, A, &mut Step<'_, Self>) + Send + use<A, F>
+    where
+        F: FnOnce(&mut Self, A, Stanza, &mut Step<'_, Self>) + Send + 'static,
+    {
+        self.writing.begin_change();
+
+        move |room: &mut Self, reply: A, step: &mut Step<'_, Self>| {
+            room.writing.end_change();
+
+            let trace = request.trace;
+            let before = step.out.effects.len();
+            then(room, reply, request, step);
+            traced(trace, &mut step.out.effects[before..]);
+
+            room.catch_up(step);
+        }
     }
 
     /// Continues when the store has all earlier writes. Later changes wait meanwhile.

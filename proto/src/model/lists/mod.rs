@@ -13,11 +13,13 @@ mod tests;
 
 use std::collections::BTreeSet;
 
+use jid::BareJid;
 use serde::{Deserialize, Serialize};
 
 pub use self::entries::{Entry, Occupants, has_word};
 pub use self::search::{Filter, Matches, RoomFilter, Search};
 pub use self::tables::{ACCOUNTS, DISABLED, Listing, ROOM_OCCUPANTS, ROOMS};
+use crate::model::node_memberships::{Affiliation, PUBSUB_MEMBERSHIPS};
 use crate::store::{FieldRange, Key, Query, Reply, Select, Store, StoreError, table};
 
 table! {
@@ -43,12 +45,20 @@ pub enum ListQuery {
     /// The number of fields of a list as [`Reply::Count`]. It can be outdated:
     /// see [`stored_count`].
     Count(Key),
+    /// Whether a user is an owner or a publisher of the publish-subscribe node with this entity, as
+    /// [`Reply::Count`]. Other sites may ask this, but may not read the user's memberships.
+    Publishes(#[serde(with = "crate::wire::VariantSince::<12>")] (BareJid, BareJid)),
 }
 
 impl ListQuery {
     /// See [`ListQuery::Count`].
     pub fn count(list: Key) -> Select<u64, Self> {
         Select::new(Self::Count(list), Reply::into_count)
+    }
+
+    /// See [`ListQuery::Publishes`].
+    pub(crate) fn publishes(user: BareJid, node: BareJid) -> Select<bool, Self> {
+        Select::new(Self::Publishes((user, node)), Reply::into_count).map(|count| count > 0)
     }
 
     /// Answers the question from one store.
@@ -62,6 +72,12 @@ impl ListQuery {
                 Some(count) => Ok(Reply::Count(count)),
                 None => store.query(Query::Count(list)).await,
             },
+            Self::Publishes((user, node)) => {
+                let membership = PUBSUB_MEMBERSHIPS.get(&user, &node).read(store).await?;
+                let publishes =
+                    membership.is_some_and(|it| it.affiliation >= Affiliation::PublishOnly);
+                Ok(Reply::Count(publishes.into()))
+            }
         }
     }
 }
