@@ -1,6 +1,6 @@
 //! A back end acts for a user: it publishes and reads presence, and sends requests.
 
-use super::back_end::{JULIET, NURSE, ROMEO, start};
+use super::back_end::{HALL, JULIET, NURSE, ROMEO, start};
 use super::diagnostics::{self, Cluster};
 use super::failover::Server;
 use super::*;
@@ -186,6 +186,32 @@ fn a_request_returns_its_result_or_its_error_or_times_out() {
     let request = format!("POST /accounts/{JULIET}/requests {ping}");
     api.is_refused(&request, 504, "has not answered within 1 s");
     next_ping(&mut romeo, JULIET);
+}
+
+#[test]
+fn the_vcard_of_a_room_keeps_the_fields_of_an_app_for_its_members() {
+    let api = start("");
+    let room = json!({
+        "values": { "muc#roomconfig_membersonly": ["1"], "muc#roomconfig_publicroom": ["0"] },
+        "affiliations": [
+            { "jid": JULIET, "affiliation": "owner" },
+            { "jid": NURSE, "affiliation": "member" },
+        ],
+    });
+    api.does("PUT", "/rooms/{jid}", &format!("/rooms/{HALL}"), room);
+    let ask = |user: &str, kind: &str, payload: &str| {
+        api.request_as(
+            user,
+            json!({ "type": kind, "to": HALL, "payload": payload }),
+        )
+    };
+    let empty = "<vCard xmlns='vcard-temp'/>";
+    let vcard = "<vCard xmlns='vcard-temp'><order xmlns='urn:example:shop'>7</order></vCard>";
+
+    assert_eq!(ask(JULIET, "set", vcard)["type"], "result");
+    assert_eq!(ask(NURSE, "set", empty)["error"]["condition"], "forbidden");
+    assert_eq!(ask(NURSE, "get", empty)["payload"], vcard);
+    assert_eq!(ask(ROMEO, "get", empty)["error"]["condition"], "forbidden");
 }
 
 #[test]
