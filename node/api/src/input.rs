@@ -81,6 +81,8 @@ const FIELDS: &[(&str, &str, Shape, Kind)] = &[
     ("rooms", "/groups", List, Room),
     ("values.muc#roomconfig_roomadmins", "/rooms", List, Address),
     ("values.muc#roomconfig_roomowners", "/rooms", List, Address),
+    ("values.roomadmins", "/rooms", List, Address),
+    ("values.roomowners", "/rooms", List, Address),
     ("start", "/", One, Start),
     ("end", "/", One, End),
     ("days", "/", One, Number),

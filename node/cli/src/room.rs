@@ -2,14 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use muster_proto::mucsub::ALLOW_FIELD;
-use muster_rooms::routes::room_admin::{FormField, RoomConfiguration};
+use muster_rooms::routes::room_admin::{FIELD_PREFIX, FormField, RoomConfiguration, field_name};
 use serde_json::{Value, json};
 
 use super::output::{self, elements, text};
 use super::{Failure, to_failure};
-
-const PREFIX: &str = "muc#roomconfig_";
 
 /// Turns words of the form `NAME=VALUE` into fields. A repeated name gives a list.
 pub(super) fn parse_settings(input: &mut Value) -> Result<(), Failure> {
@@ -18,12 +15,10 @@ pub(super) fn parse_settings(input: &mut Value) -> Result<(), Failure> {
         let (name, value) = pair
             .split_once('=')
             .ok_or_else(|| to_failure(format!("{pair}: write NAME=VALUE")))?;
-        let name = if name.contains(['#', '}']) || name == ALLOW_FIELD {
-            name.to_owned()
-        } else {
-            format!("{PREFIX}{name}")
-        };
-        fields.entry(name).or_default().push(value.to_owned());
+        fields
+            .entry(field_name(name))
+            .or_default()
+            .push(value.to_owned());
     }
     input["values"] = json!(fields);
     Ok(())
@@ -38,7 +33,7 @@ pub(super) fn print_settings(form: RoomConfiguration) {
             format!(" ({})", options.join(", "))
         };
         [
-            field.name.replace(PREFIX, ""),
+            field.name.replace(FIELD_PREFIX, ""),
             field.values.join(", "),
             field.label + &options,
         ]

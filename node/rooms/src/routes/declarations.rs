@@ -19,7 +19,7 @@ use muster_proto::stanza::IqType;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::room_admin::{Affiliation, AffiliationEntry, PERSISTENT, name};
+use super::room_admin::{Affiliation, AffiliationEntry, PERSISTENT, by_field_name, name};
 use super::rooms;
 
 /// The fields of the form that list users. A declaration has these users among its affiliations.
@@ -29,8 +29,9 @@ const USER_LISTS: [&str; 2] = ["muc#roomconfig_roomowners", "muc#roomconfig_room
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct RoomDeclaration {
-    /// The settings, by the names of the fields in the configuration form.
-    #[serde(default)]
+    /// The settings, by the names of the fields in the configuration form. A name can omit
+    /// `muc#roomconfig_`.
+    #[serde(default, deserialize_with = "by_field_name")]
     values: BTreeMap<String, Vec<String>>,
     /// The owners, administrators, members and banned users.
     affiliations: Option<Vec<AffiliationEntry>>,

@@ -17,19 +17,43 @@ use muster_api::state::Shared;
 use muster_api::{ApiResult, Done, system};
 use muster_features::admin::adhoc::inspection::InspectRoom;
 use muster_proto::form::{Field, FieldKind, Form, FormKind};
+use muster_proto::mucsub::ALLOW_FIELD;
 use muster_proto::ns;
 use muster_proto::room::admin::UNCHANGED;
 use muster_proto::room::affiliations;
 use muster_proto::room::declaration::offered_field;
 use muster_proto::stanza::{IqType, Stanza};
 use muster_proto::xml::{Build, el};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
 use super::rooms::room;
 
 /// The field that makes a room persistent.
 pub(super) const PERSISTENT: &str = "muc#roomconfig_persistentroom";
+
+/// The beginning of the standard fields, which a short name leaves out.
+pub const FIELD_PREFIX: &str = "muc#roomconfig_";
+
+/// The name in the form for a short or a full name.
+pub fn field_name(name: &str) -> String {
+    if name.contains(['#', '}']) || name == ALLOW_FIELD {
+        name.to_owned()
+    } else {
+        format!("{FIELD_PREFIX}{name}")
+    }
+}
+
+/// Reads values by short or full names, so that each later check sees only full names.
+pub(super) fn by_field_name<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<BTreeMap<String, Vec<String>>, D::Error> {
+    let mut fields = BTreeMap::<String, Vec<String>>::new();
+    for (name, values) in BTreeMap::<String, Vec<String>>::deserialize(deserializer)? {
+        fields.entry(field_name(&name)).or_default().extend(values);
+    }
+    Ok(fields)
+}
 
 /// The configuration form of a room (XEP-0045 §10.2).
 #[derive(Serialize, Deserialize, ToSchema)]
@@ -63,7 +87,9 @@ pub struct FormOption {
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct ConfigurationChange {
-    /// The new values by the name of the field. Other fields do not change.
+    /// The new values by the name of the field, which can omit `muc#roomconfig_`. Other fields do
+    /// not change.
+    #[serde(deserialize_with = "by_field_name")]
     values: BTreeMap<String, Vec<String>>,
     /// Confirms that a persistent room becomes temporary. That erases its archive at once, and
     /// the room itself as soon as it is empty.

@@ -216,6 +216,20 @@ fn a_declaration_keeps_a_temporary_room_and_its_future_members() {
 }
 
 #[test]
+fn a_short_name_means_the_same_field_and_passes_the_same_checks() {
+    let api = start("");
+    let declared = put_room(&api, json!({ "values": { "membersonly": ["1"] } }));
+    assert_eq!(declared["fields"], json!([MEMBERS_ONLY]));
+
+    let temporary = json!({ "values": { "persistentroom": ["0"] } });
+    api.is_refused(&format!("PUT /rooms/{HALL} {temporary}"), 400, "persistent");
+    let change = format!("PATCH /rooms/{HALL}/configuration");
+    api.is_refused(&format!("{change} {temporary}"), 409, "--erase");
+    let twice = json!({ "values": { "membersonly": ["0"], MEMBERS_ONLY: ["1"] } });
+    api.is_refused(&format!("{change} {twice}"), 400, "exactly one value");
+}
+
+#[test]
 fn an_impossible_declaration_of_a_room_is_refused() {
     let api = start("");
     let refuses = |body: Value, status, text| {
