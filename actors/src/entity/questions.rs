@@ -16,7 +16,7 @@ use std::time::Duration;
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
 use muster_cluster::{hash64, simulation};
 use muster_proto::machine::{Env, Input, Order};
-use muster_proto::rules::ask::{FilterAnswer, Question};
+use muster_proto::rules::ask::{self, FilterAnswer, Question};
 use muster_proto::share::Share;
 
 use super::{Call, EntityActor, EntityKind, State, input};
@@ -215,13 +215,14 @@ impl<M: EntityKind> EntityActor<M> {
         let State::Ready(machine) = &self.state else {
             return None;
         };
+        let (stanza, client) = ask::subject(input)?;
 
         let options = self.context.options.load();
         let env = Env {
             arrival: delivery.arrival.as_deref(),
             ..self.context.env(&options)
         };
-        machine.question(input, asked, &env)
+        machine.question(stanza, client, asked, &env)
     }
 
     /// Sends the next question about an input, if there is one.

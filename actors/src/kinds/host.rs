@@ -2,7 +2,7 @@
 
 use jid::{BareJid, Jid};
 use muster_proto::host::{Change, Host};
-use muster_proto::machine::{Env, Input, Machine, Step};
+use muster_proto::machine::{Env, Machine, SessionId, Step};
 use muster_proto::options::Options;
 use muster_proto::rules::ask::Question;
 use muster_proto::stanza::Stanza;
@@ -17,10 +17,13 @@ impl EntityKind for Host {
         options.is_host_address(to).then(|| to.to_bare())
     }
 
-    fn question(&self, input: &Input, asked: &[String], env: &Env<'_>) -> Option<Question> {
-        let Input::Stanza(stanza) = input else {
-            return None;
-        };
+    fn question(
+        &self,
+        stanza: &Stanza,
+        _: Option<SessionId>,
+        asked: &[String],
+        env: &Env<'_>,
+    ) -> Option<Question> {
         Question::at_service(stanza, asked, env)
     }
 

@@ -79,9 +79,15 @@ pub trait EntityKind: Machine<Input: EntityInput> + Clone + Send + Unpin {
     /// that address. `stanza` is the stanza that is being routed; an order has none.
     fn entity_for(to: &Jid, stanza: Option<&Stanza>, options: &Options) -> Option<BareJid>;
 
-    /// The question that a filter must answer before the machine gets this input. `asked` has the
-    /// keys of the questions that have an answer.
-    fn question(&self, _: &Input, _asked: &[String], _: &Env<'_>) -> Option<Question> {
+    /// The question that a filter must answer before the machine gets this stanza. `client` is the
+    /// session that has sent it. `asked` has the keys of the questions that have an answer.
+    fn question(
+        &self,
+        _: &Stanza,
+        _client: Option<SessionId>,
+        _asked: &[String],
+        _: &Env<'_>,
+    ) -> Option<Question> {
         None
     }
 

@@ -1,7 +1,7 @@
 //! The nodes of publish-subscribe services as a kind of entity.
 
 use jid::{BareJid, Jid};
-use muster_proto::machine::{Env, Input, Step};
+use muster_proto::machine::{Env, SessionId, Step};
 use muster_proto::options::Options;
 use muster_proto::pubsub::{NodeContainer, PubsubNode};
 use muster_proto::rules::ask::Question;
@@ -18,10 +18,13 @@ impl EntityKind for PubsubNode {
         Self::entity_for(to, stanza, options)
     }
 
-    fn question(&self, input: &Input, asked: &[String], env: &Env<'_>) -> Option<Question> {
-        let Input::Stanza(stanza) = input else {
-            return None;
-        };
+    fn question(
+        &self,
+        stanza: &Stanza,
+        _: Option<SessionId>,
+        asked: &[String],
+        env: &Env<'_>,
+    ) -> Option<Question> {
         Question::at_service(stanza, asked, env)
     }
 

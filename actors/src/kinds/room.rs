@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use jid::{BareJid, Jid};
 use muster_cluster::Role;
-use muster_proto::machine::{ClusterTime, Env, Input, Machine, Order, Step};
+use muster_proto::machine::{ClusterTime, Env, Input, Machine, Order, SessionId, Step};
 use muster_proto::options::Options;
 use muster_proto::room::{self, Room};
 use muster_proto::rules::ask::Question;
@@ -33,10 +33,13 @@ impl EntityKind for Room {
         self.occupant_count() > 0
     }
 
-    fn question(&self, input: &Input, asked: &[String], env: &Env<'_>) -> Option<Question> {
-        let Input::Stanza(stanza) = input else {
-            return None;
-        };
+    fn question(
+        &self,
+        stanza: &Stanza,
+        _: Option<SessionId>,
+        asked: &[String],
+        env: &Env<'_>,
+    ) -> Option<Question> {
         Question::at_room(self, stanza, asked, env)
     }
 

@@ -37,8 +37,14 @@ impl EntityKind for Session {
         Self::expects_new_attempts(self)
     }
 
-    fn question(&self, input: &Input, asked: &[String], env: &Env<'_>) -> Option<Question> {
-        Question::at_account(self, input, asked, env)
+    fn question(
+        &self,
+        stanza: &Stanza,
+        client: Option<SessionId>,
+        asked: &[String],
+        env: &Env<'_>,
+    ) -> Option<Question> {
+        Question::at_account(self, stanza, client, asked, env)
     }
 
     fn records(&self) -> usize {

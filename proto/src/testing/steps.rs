@@ -18,7 +18,8 @@ impl World {
                 self.session_step(address.clone(), |machine, step| {
                     let stanza = filters::stanza_of_account;
                     questions = filters::ask(filter, &mut input, stanza, step, |it, asked| {
-                        Question::at_account(machine, it, asked, step)
+                        let (stanza, client) = crate::rules::ask::subject(it)?;
+                        Question::at_account(machine, stanza, client, asked, step)
                     });
                     machine.handle(input, step);
                     // Effects are performed at once here, so the stanza counts as handled.

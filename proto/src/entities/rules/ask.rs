@@ -16,7 +16,7 @@ use super::answer::{self, remove_marks, result_of};
 use super::stanzas::{is_for_other_entity, is_from_foreign_room, of_service_request};
 use super::{enforce, of_incoming, of_outgoing, of_room};
 use crate::entities::hooks::Verdict;
-use crate::entities::machine::{Env, Input, Machine, Step};
+use crate::entities::machine::{Env, Input, Machine, SessionId, Step};
 use crate::entities::room::Room;
 use crate::entities::room::affiliations::{Affiliation, Role};
 use crate::entities::session::{Session, SmEvent};
@@ -58,21 +58,18 @@ pub struct Question {
 }
 
 impl Question {
-    /// The next question for an input of an account. `asked` has the [keys](Self::key) of the
-    /// questions that have an answer.
+    /// The next question for a stanza at an account. `client` is the session that has sent it.
+    /// `asked` has the [keys](Self::key) of the questions that have an answer.
     pub fn at_account(
         session: &Session,
-        input: &Input,
+        stanza: &Stanza,
+        client: Option<SessionId>,
         asked: &[String],
         env: &Env<'_>,
     ) -> Option<Self> {
-        let stanza = match input {
-            Input::Client { sid, stanza }
-            | Input::SmEvent {
-                sid,
-                event: SmEvent::Stanza(_, stanza),
-                ..
-            } if !topics(stanza).is_empty() => {
+        let stanza = match client {
+            Some(_) if topics(stanza).is_empty() => return None,
+            Some(sid) => {
                 let to = match &stanza.to {
                     Some(to) => env.options.respelled(to).unwrap_or_else(|| to.clone()),
                     None if stanza.is_request() => session.address.clone().into(),
@@ -80,18 +77,17 @@ impl Question {
                 };
                 let from: Jid = match stanza.kind {
                     Kind::Presence(PresenceType::Subscribe) => session.address.clone().into(),
-                    _ => session.resources.get(*sid)?.jid.clone().into(),
+                    _ => session.resources.get(sid)?.jid.clone().into(),
                 };
                 stanza.clone().with_from(from).with_to(to)
             }
-            Input::Stanza(stanza) if is_asked_on_arrival(session, stanza, env) => {
+            None if is_asked_on_arrival(session, stanza, env) => {
                 // A request to an account is no way into a room.
                 let topic = *topics(stanza).last()?;
                 let decision = of_incoming(session, stanza, env);
                 return Self::first(&decision, stanza, &[topic], asked);
             }
-            Input::Stanza(stanza) => session.submitted(stanza, env)?,
-            _ => return None,
+            None => session.submitted(stanza, env)?,
         };
 
         let topics = topics(&stanza);
@@ -243,6 +239,20 @@ impl Question {
         if self.standing.is_some() && matches!(answer, FilterAnswer::Pass) {
             answer::mark_passed(stanza, &self.key());
         }
+    }
+}
+
+/// The stanza of an input that can cause a question, and the session of the client that has sent it.
+pub fn subject(input: &Input) -> Option<(&Stanza, Option<SessionId>)> {
+    match input {
+        Input::Stanza(stanza) => Some((stanza, None)),
+        Input::Client { sid, stanza }
+        | Input::SmEvent {
+            sid,
+            event: SmEvent::Stanza(_, stanza),
+            ..
+        } => Some((stanza, Some(*sid))),
+        _ => None,
     }
 }
 
