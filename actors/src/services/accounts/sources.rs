@@ -29,6 +29,21 @@ fn name_is_taken() -> Refusal {
     Failure::NotAuthorized.because("another account has this name")
 }
 
+/// The result of a mirror for a login. `None`: the name belongs to a local account or to another
+/// source.
+fn account_of(mirrored: Result<Credentials, AccountError>) -> Result<Option<Credentials>, Refusal> {
+    match mirrored {
+        Ok(account) => Ok(Some(account)),
+        Err(AccountError::Exists) => Ok(None),
+        // The settings give this name a role, such as administrator. Only an administrator may
+        // link such a name to a source's user.
+        Err(error @ AccountError::HasRole) => {
+            Err(Failure::NotAuthorized.because(error.to_string()))
+        }
+        Err(error) => Err(Failure::TemporaryAuthFailure.because(error.to_string())),
+    }
+}
+
 impl AccountService {
     /// Checks a password, and returns the account, which can be disabled. The first login of a
     /// source's user creates it.
@@ -75,20 +90,12 @@ impl AccountService {
     ) -> Result<Credentials, Refusal> {
         let check = self.holder(address, password, iterations, share);
         let holder = while_active(self.options(), address.domain().as_str(), check).await??;
-        let (user, found) = match holder {
-            Holder::Account(found) => return Ok(found),
-            Holder::User(user, found) => (user, found),
-        };
-
-        let known = found.as_ref().and_then(|found| found.external.as_ref());
-        let is_bound = known.is_some_and(|known| known.id == user.id);
-        let is_unclaimed = known.is_some_and(External::is_unclaimed);
-        if !is_bound && self.options().is_reserved(address) {
-            return Err(Failure::NotAuthorized.because(AccountError::HasRole.to_string()));
+        match holder {
+            Holder::Account(found) => Ok(found),
+            Holder::User(user, found) => {
+                account_of(mirror::preview(self, address, &user, found))?.ok_or_else(name_is_taken)
+            }
         }
-
-        let own = found.filter(|_| is_bound || is_unclaimed);
-        Ok(own.unwrap_or_default().mirroring(&user))
     }
 
     /// Checks the password at each source of the account, until one accepts it. Without a source,
@@ -285,15 +292,6 @@ impl AccountService {
             Process::CommandLine(_) => mirror::mirror(self, address, external).await,
         };
 
-        match mirrored {
-            Ok(account) => Ok(Some(account)),
-            Err(AccountError::Exists) => Ok(None),
-            // The settings give this name a role, such as administrator. Only an administrator may
-            // link such a name to a source's user.
-            Err(error @ AccountError::HasRole) => {
-                Err(Failure::NotAuthorized.because(error.to_string()))
-            }
-            Err(error) => Err(Failure::TemporaryAuthFailure.because(error.to_string())),
-        }
+        account_of(mirrored)
     }
 }

@@ -66,12 +66,90 @@ pub async fn mirror(
     {
         return Err(AccountError::Busy);
     }
-    let found = apply(host, address, external).await?;
+    of_user(apply(host, address, external).await?, external)
+}
+
+/// The credentials that [`mirror`] would return for the stored account `found`. Nothing is read or
+/// written.
+///
+/// # Errors
+/// As [`mirror`].
+pub fn preview(
+    host: &impl AccountEnvironment,
+    address: &BareJid,
+    external: &External,
+    found: Option<Credentials>,
+) -> Result<Credentials, AccountError> {
+    if let Some(found) = found {
+        match Action::of(host, address, &found, external)? {
+            Action::Keep => return of_user(found, external),
+            Action::Update => return Ok(found.mirroring(external)),
+            Action::Replace(_) => {}
+        }
+    }
+
+    check_unreserved(host, address)?;
+    Ok(Credentials::default().mirroring(external))
+}
+
+/// The account, unless another user of the source still has its name.
+fn of_user(found: Credentials, external: &External) -> Result<Credentials, AccountError> {
     let is_same_user = found
         .external
         .as_ref()
         .is_some_and(|stored| stored.id == external.id);
     is_same_user.then_some(found).ok_or(AccountError::Busy)
+}
+
+/// What a report of a source does to the stored account with that name.
+enum Action {
+    /// The account agrees with the report, is newer, or stays with another user.
+    Keep,
+    /// The account belongs to this user, or is unclaimed.
+    Update,
+    /// The account belongs to the user with this id, who loses the name.
+    Replace(String),
+}
+
+impl Action {
+    /// Decides by the settings and the time of `host`, without the store. The errors are those
+    /// of [`apply`].
+    fn of(
+        host: &impl AccountEnvironment,
+        address: &BareJid,
+        found: &Credentials,
+        external: &External,
+    ) -> Result<Self, AccountError> {
+        // An import does not know the source of its accounts, and marks them as
+        // those of a directory.
+        let is_imported = |known: &External| known.is_unclaimed() && known.source == Source::Ldap;
+        let known = found
+            .external
+            .as_ref()
+            .filter(|known| known.source == external.source || is_imported(known));
+        let known = known.ok_or(AccountError::Exists)?;
+        if known.is_unclaimed() {
+            check_unreserved(host, address)?;
+        }
+
+        let is_recent = host.now().0 / 1_000 < known.modified.saturating_add(LAG_SECONDS_MAX);
+        let is_outdated = (1..known.modified).contains(&external.modified) && is_recent;
+        let is_same = (&known.id, known.state) == (&external.id, external.state)
+            && external.password_changed <= known.password_changed;
+        // Only a user with access takes a name over, and only in a directory.
+        let takes_over = external.is_active() && external.source == Source::Ldap;
+        let is_other_user = known.id != external.id && !known.is_unclaimed();
+
+        Ok(
+            if is_same || is_outdated || (is_other_user && !takes_over) {
+                Self::Keep
+            } else if is_other_user {
+                Self::Replace(known.id.clone())
+            } else {
+                Self::Update
+            },
+        )
+    }
 }
 
 /// Whether the account has an id that can come from another attribute of the directory than
@@ -119,35 +197,16 @@ pub async fn apply(
             create(host, address, external).await?;
             continue;
         };
-        // An import does not know the source of its accounts, and marks them as
-        // those of a directory.
-        let is_imported = |known: &External| known.is_unclaimed() && known.source == Source::Ldap;
-        let known = found
-            .external
-            .as_ref()
-            .filter(|known| known.source == external.source || is_imported(known));
-        let known = known.ok_or(AccountError::Exists)?;
-        if known.is_unclaimed() {
-            check_unreserved(host, address)?;
-        }
-        let is_recent = host.now().0 / 1_000 < known.modified.saturating_add(LAG_SECONDS_MAX);
-        let is_outdated = (1..known.modified).contains(&external.modified) && is_recent;
-        let is_same = (&known.id, known.state) == (&external.id, external.state)
-            && external.password_changed <= known.password_changed;
-        // Only a user with access takes a name over, and only in a directory.
-        let takes_over = external.is_active() && external.source == Source::Ldap;
-        let is_other_user = known.id != external.id && !known.is_unclaimed();
-        if is_same || is_outdated || (is_other_user && !takes_over) {
-            return Ok(found);
-        }
-        if is_other_user {
-            retirement::retire(host, address, &known.id).await?;
-            continue;
-        }
-        match update(host, address, &found, external).await {
-            // The store has recorded an unconfirmed revocation.
-            Ok(()) | Err(AccountError::Busy | AccountError::Unconfirmed) => {}
-            Err(error) => return Err(error),
+        match Action::of(host, address, &found, external)? {
+            Action::Keep => return Ok(found),
+            Action::Replace(id) => {
+                retirement::retire(host, address, &id).await?;
+            }
+            Action::Update => match update(host, address, &found, external).await {
+                // The store has recorded an unconfirmed revocation.
+                Ok(()) | Err(AccountError::Busy | AccountError::Unconfirmed) => {}
+                Err(error) => return Err(error),
+            },
         }
     }
     Err(AccountError::Busy)
