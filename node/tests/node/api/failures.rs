@@ -3,6 +3,7 @@
 use muster_dev::redis::Redis;
 
 use super::diagnostics::{Cluster, PASSWORD};
+use super::failover::Server;
 use super::*;
 
 impl Api {
@@ -190,9 +191,18 @@ fn the_doctor_names_an_asynchronous_standby() {
 #[ignore = "slow: make test-all"]
 fn a_node_without_a_lease_refuses_all_changes_except_those_of_nodes() {
     let cluster = Cluster::new();
-    let [mut a, mut b, mut c] = [0, 1, 2].map(|number| cluster.start(number));
+    let mut a = cluster.start(0);
+    let mut victims = [1, 2].map(|number| Server::start(&cluster, number));
+    victims[1].wait_for_nodes(3);
     let system = a.running.as_ref().unwrap().system().unwrap();
-    std::thread::scope(|threads| [&mut b, &mut c].map(|node| drop(threads.spawn(|| node.kill()))));
+
+    // A running victim would vote against a dead one, and `a` would then keep its lease.
+    for victim in &mut victims {
+        victim.process.suspend().unwrap();
+    }
+    for victim in &mut victims {
+        victim.process.kill().unwrap();
+    }
     muster_kit::wait_until(|| {
         system
             .is_ready()
