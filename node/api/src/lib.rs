@@ -20,6 +20,7 @@ pub mod guards;
 pub mod idempotency;
 mod input;
 pub mod lease;
+mod metrics;
 pub mod openapi;
 pub mod paging;
 pub mod permission;
@@ -194,7 +195,8 @@ pub fn routes(app: &mut ServiceConfig, operations: impl Iterator<Item = &'static
     let mut scope = web::scope(PATH)
         .app_data(query)
         .app_data(path)
-        .wrap(DefaultHeaders::new().add((CACHE_CONTROL, "no-store")));
+        .wrap(DefaultHeaders::new().add((CACHE_CONTROL, "no-store")))
+        .wrap(from_fn(metrics::record));
     for of_path in operations.chunk_by(|one, next| one.path == next.path) {
         scope = scope.service(resource(of_path));
     }

@@ -45,6 +45,7 @@ const UNUSABLE: &str = "its action does not suit the kind of the question, or it
 muster_metrics::declare! {
     Counter muster_filter_messages_total(filter, result):
         "Stanzas for a filter, by result: pass, refuse, drop, change, answer, failed, skipped (during an outage) or overloaded.";
+    Histogram muster_filter_question_seconds(filter): "The time until a filter answers a question, or the question fails; by filter.";
 }
 
 struct Filters {
@@ -203,6 +204,9 @@ impl Filters {
                 Err(error) => (service.failed(&error), fallback),
             },
         };
+        if !matches!(result, "skipped" | "overloaded") {
+            muster_filter_question_seconds(filter.clone()).record(began.elapsed());
+        }
         if service.is_failing() && service.is_slow(began) && !service.is_down() {
             service.probe().await;
         }
