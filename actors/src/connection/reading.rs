@@ -101,7 +101,7 @@ impl Socket {
             // no rate limit delays them.
             self.gate.resume();
             let repeats = self.stream.is_client() && self.stream.is_closing();
-            return !repeats && self.stream.wants_bytes() && !self.events.is_window_full();
+            return !repeats && self.stream.wants_bytes() && !self.is_window_full();
         }
 
         let has_unparsed = self.stream.has_unparsed();
@@ -110,7 +110,7 @@ impl Socket {
             awaits_login: !self.stream.wants_bytes(),
             // At a visited site, a link to the home that has not taken the last bytes
             // acts as a full window.
-            is_window_full: self.events.is_window_full() || self.is_home_busy(),
+            is_window_full: self.is_window_full() || self.is_home_busy(),
             // A managed client acknowledges what it has read, and unacknowledged stanzas have a
             // limit of their own.
             is_output_full: !self.stream.is_managed() && self.is_output_full(),

@@ -55,7 +55,7 @@ impl Socket {
     /// nor is data that OpenSSL may hold while the session is behind.
     pub(super) fn is_silent(&mut self) -> bool {
         // A closed gate means that this server has paused the reads, or delays them under overload.
-        let is_read = !self.events.is_window_full() && !self.gate.is_closed();
+        let is_read = !self.is_window_full() && !self.gate.is_closed();
         let has_received = std::mem::take(&mut self.activity.has_received);
         !has_received && !self.has_unread() && is_read
     }

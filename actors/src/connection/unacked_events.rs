@@ -7,6 +7,9 @@
 //! An *event* is a stanza of the peer or a stream management element. The socket numbers its
 //! events, and stops reading when too many are unhandled. That limit is the *window*.
 //!
+//! The users of another server or a component share one window. It is larger while a rule asks a
+//! filter, so that a stanza that waits for the answer does not stop the other users.
+//!
 //! The session confirms an event when it is safe. The session of another server or a component is
 //! the entity of its domain.
 
@@ -20,6 +23,7 @@ use muster_proto::component::Component;
 use muster_proto::external::partition;
 use muster_proto::machine::{Input, SessionId};
 use muster_proto::remote_domain::RemoteDomain;
+use muster_proto::rules::{FILTER_WINDOW, FILTER_WINDOW_BYTES};
 use muster_proto::session::{Session, SmEvent};
 use muster_proto::sm_queue::is_ahead;
 use muster_proto::stanza::{IqType, Kind, Stanza};
@@ -31,7 +35,7 @@ use crate::delivery::completion::DeliveryContext;
 use crate::kinds::EntityKind;
 use crate::message::call::Call;
 
-// queue: Stanzas of a client that its session has not confirmed | {WINDOW}, or {WINDOW_BYTES} | FIFO | once after each failover | The socket stops reading.
+// queue: Stanzas of a client that its session has not confirmed | {WINDOW}, or {WINDOW_BYTES}; more for servers and components while a rule asks a filter | FIFO | once after each failover | The socket stops reading.
 
 /// The number of a client's stanzas that may be in flight to its session. At this limit the
 /// socket stops reading.
@@ -107,9 +111,9 @@ impl UnackedEvents {
         self.handled == self.sent
     }
 
-    /// Whether the window is full. Then the socket stops reading.
-    pub(super) fn is_window_full(&self) -> bool {
-        self.sent - self.handled.max(self.received) >= WINDOW || self.bytes() >= WINDOW_BYTES
+    /// Whether a window for that number of events and bytes is full.
+    fn fill(&self, window: u64, window_bytes: u32) -> bool {
+        self.sent - self.handled.max(self.received) >= window || self.bytes() >= window_bytes
     }
 
     /// The session has the events up to that number, but the store is unavailable. They stay
@@ -214,6 +218,15 @@ fn completes(response: &Stanza, request: &Stanza, account: &BareJid) -> bool {
 }
 
 impl Socket {
+    /// Whether the window is full. Then the socket stops reading.
+    pub(super) fn is_window_full(&self) -> bool {
+        if !self.stream.is_client() && self.context.options.rules.asks() {
+            self.events.fill(FILTER_WINDOW, FILTER_WINDOW_BYTES)
+        } else {
+            self.events.fill(WINDOW, WINDOW_BYTES)
+        }
+    }
+
     /// The address of the entity of this connection, which has authenticated as `account`. A remote
     /// domain or a component can have several [partitions](muster_proto::external::partition) to
     /// spread its load.

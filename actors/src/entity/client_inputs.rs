@@ -167,7 +167,9 @@ impl<M: EntityKind> EntityActor<M> {
 
         self.keys.note_input(&input);
         if M::IS_ACCOUNT {
-            self.duplicates.verify_source(&input, key, &self.tracker);
+            let asks = self.context.options.rules.asks();
+            self.duplicates
+                .verify_source(&input, key, &self.tracker, asks);
         }
 
         // A message of the API can be sent again with the same key after a refusal. The machine

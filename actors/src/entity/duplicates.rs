@@ -90,18 +90,20 @@ impl Duplicates {
     /// its source need a search.
     ///
     /// A searchable message gets here only if it counts as new, so the later messages of its
-    /// source are new too.
+    /// source are new too. That does not hold if a rule `asks` a filter, because they can have
+    /// overtaken it.
     pub(super) fn verify_source(
         &mut self,
         input: &Input,
         key: IdempotencyKey,
         tracker: &DeliveryTracker,
+        asks: bool,
     ) {
         if !tracker.is_before_records(key) {
             return;
         }
 
-        if searchable(input).is_some() {
+        if !asks && searchable(input).is_some() {
             if let Some(known) = &mut self.0 {
                 known.unverified_sources.remove(&key.source);
             }

@@ -12,7 +12,7 @@
 //!
 //! Each stage keeps the order of one sender's stanzas (RFC 6120 §10.1). So a later stage always has
 //! the older stanzas of a sender. In stage 2, all connections of the account count as one sender,
-//! and most orders do not wait. A partition of another site is one sender too.
+//! and most orders do not wait. In stage 3, a partition of another site is one sender.
 //!
 //! A wait that lasts too long ends with an error, except for a resumption. That continues, and its
 //! client repeats the inputs that are not safe yet. An [evicted](super::eviction) entity empties
@@ -24,7 +24,7 @@
 //! [waits for its confirmation](super::duplicates).
 
 use actix::{Context, Handler};
-use muster_proto::machine::Input;
+use muster_proto::machine::{Arrival, Input};
 
 use super::backpressure::PostponedInputs;
 use super::questions::HeldInputs;
@@ -101,7 +101,8 @@ impl Inbox {
             .any(|(waiting, _)| input::is_relocation(waiting))
     }
 
-    /// Removes all inputs. The result has those of each sender in their order.
+    /// Removes all inputs. The result has those of each sender, and the entries of each
+    /// partition of another site, in their order.
     pub(super) fn take_all(&mut self) -> Vec<Call> {
         let Self {
             for_answer,
@@ -115,8 +116,26 @@ impl Inbox {
                 .map(|(input, delivery)| Call::Input(input, delivery)),
         );
         calls.extend(for_capacity.into_iter().flat_map(|it| it.into_calls()));
+        let has_held = for_answer.is_some();
         calls.extend(for_answer.into_iter().flat_map(|it| it.into_calls()));
+
+        // The mark of an overtaking entry does not reach another node. So the next owner gets the
+        // entries in their first order, and before all other calls.
+        let is_overtaking = |call| arrival_of(call).is_some_and(|it| it.overtaker.is_some());
+        if has_held || calls.iter().any(is_overtaking) {
+            calls.sort_by_key(|call| {
+                let entry = arrival_of(call).map(|it| (it.cursor.producer, it.cursor.number));
+                (entry.is_none(), entry)
+            });
+        }
         calls
+    }
+}
+
+fn arrival_of(call: &Call) -> Option<&Arrival> {
+    match call {
+        Call::Input(_, delivery) => delivery.arrival.as_deref(),
+        _ => None,
     }
 }
 
@@ -154,11 +173,15 @@ impl<M: EntityKind> Handler<Envelope<Call>> for EntityActor<M> {
 
 impl<M: EntityKind> EntityActor<M> {
     /// Stage 2: holds an input while it, or an earlier input of its sender, waits for an answer.
-    pub(super) fn receive(&mut self, envelope: Envelope<Call>, ctx: &mut Context<Self>) {
-        match self.queue_to_wait_in(&envelope.body) {
-            Some(sender) => self.hold(sender, envelope, ctx),
-            None => self.receive_answered(envelope, ctx),
+    pub(super) fn receive(&mut self, mut envelope: Envelope<Call>, ctx: &mut Context<Self>) {
+        if let Some(sender) = self.queue_to_wait_in(&envelope.body) {
+            return self.hold(sender, envelope, ctx);
         }
+
+        if let Some(held) = &self.inbox.for_answer {
+            held.mark_overtaking(&mut envelope.body);
+        }
+        self.receive_answered(envelope, ctx);
     }
 
     /// Stage 3: postpones an input while a room must wait. [`Self::handle_input`] is stage 4.

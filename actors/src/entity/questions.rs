@@ -5,11 +5,17 @@
 //! A held input counts as still in the mailbox: nothing is changed, replicated or acknowledged. So
 //! its sender repeats it after a failover, and the next owner asks again with the same id.
 //!
+//! A room is one sender, because all occupants must see its traffic in one order. But a request or a
+//! private message that it has relayed holds only the later such stanzas of the same occupant.
+//!
+//! The entries of another site wait by sender too. An entry that overtakes a held one gets a mark
+//! for its [receipt](muster_proto::site::receipts).
+//!
 //! The archive is asked if the entity cannot tell whether a repeated message is a duplicate; such a
 //! message is *uncertain*. A *share* is the part of the open questions that one group of senders
 //! may use.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,7 +23,10 @@ use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
 use muster_cluster::{hash64, simulation};
 use muster_proto::machine::{Env, Input, Order};
 use muster_proto::rules::ask::{self, FilterAnswer, Question};
+use muster_proto::session::submitted_requests::is_envelope;
 use muster_proto::share::Share;
+use muster_proto::site::link::Cursor;
+use muster_proto::site::receipts;
 
 use super::{Call, EntityActor, EntityKind, State, input};
 use crate::context::NodeContext;
@@ -41,6 +50,8 @@ const CONNECTIONS: u64 = 0;
 pub(super) struct HeldInputs {
     /// The inputs of each sender, oldest first. No queue is empty.
     queues: BTreeMap<u64, VecDeque<HeldInput>>,
+    /// The [`HeldInput::entry`] of each input from another site.
+    entries: BTreeSet<[u64; 3]>,
     last_number: u64,
     open: Shares,
 }
@@ -53,14 +64,38 @@ impl HeldInputs {
         };
 
         self.last_number += 1;
+        let cursor = delivery.arrival.as_ref().map(|it| it.cursor);
+        let entry = cursor.map(|it| [it.producer, it.number, self.last_number]);
+        self.entries.extend(entry);
+
+        let occupant = input::stanza(input).and_then(ask::private_sender);
         HeldInput {
             number: self.last_number,
+            entry,
+            occupant: occupant.map(|it| hash64(it.as_str().as_bytes())),
             answered: input.clone(),
             identity: identity(input, delivery).unwrap_or_else(simulation::random),
             envelope,
             asked: vec![],
             is_archived: None,
             is_open: false,
+            is_relayed: false,
+        }
+    }
+
+    /// Marks an entry of another site that continues while an earlier one of its log is held.
+    pub(super) fn mark_overtaking(&self, call: &mut Call) {
+        let Call::Input(input, delivery) = call else {
+            return;
+        };
+        let Some(arrival) = &mut delivery.arrival else {
+            return;
+        };
+
+        let Cursor { producer, number } = arrival.cursor;
+        let mut earlier = self.entries.range([producer, 0, 0]..[producer, number, 0]);
+        if earlier.next().is_some() {
+            arrival.overtaker = Some(input::stanza(input).map_or(0, receipts::sender));
         }
     }
 
@@ -84,6 +119,10 @@ impl HeldInputs {
 
 struct HeldInput {
     number: u64,
+    /// The producer and the number of its entry from another site, and then `number`.
+    entry: Option<[u64; 3]>,
+    /// The hash of its [`ask::private_sender`].
+    occupant: Option<u64>,
     /// The call as it has arrived.
     envelope: Envelope<Call>,
     /// Its input with the answers so far.
@@ -96,6 +135,8 @@ struct HeldInput {
     is_archived: Option<bool>,
     /// Whether a question has no answer yet.
     is_open: bool,
+    /// See [`Question::is_relayed`].
+    is_relayed: bool,
 }
 
 impl HeldInput {
@@ -108,6 +149,7 @@ impl HeldInput {
         context: &Arc<NodeContext>,
     ) -> Option<(ShareKey, impl Future<Output = FilterAnswer> + use<>)> {
         self.asked.push(question.key());
+        self.is_relayed = question.is_relayed;
 
         let from = question
             .stanza
@@ -146,13 +188,17 @@ impl HeldInput {
 }
 
 /// The queue whose order an input must keep. `None`: the input never waits.
-fn queue_of(input: &Input, delivery: &DeliveryContext) -> Option<u64> {
+fn queue_of(input: &Input) -> Option<u64> {
     match input {
-        // An entity stores only the id of the last entry from each partition of another site.
-        _ if delivery.arrival.is_some() => delivery.arrival.as_ref().map(|it| it.cursor.producer),
         Input::Stanza(_) | Input::Bundle(_) => {
-            let from = input::stanza(input)?.from.as_ref()?;
-            Some(hash64(from.as_bare_str().as_bytes()))
+            let stanza = input::stanza(input)?;
+            // The API sends this request as the user. Its other requests have the same `from`.
+            let sender = if is_envelope(stanza) {
+                &stanza.to
+            } else {
+                &stanza.from
+            };
+            Some(hash64(sender.as_ref()?.as_bare_str().as_bytes()))
         }
         Input::Login { .. }
         | Input::Client { .. }
@@ -197,11 +243,11 @@ impl<M: EntityKind> EntityActor<M> {
         let needs_answer = self.uncertain_message(input, delivery).is_some()
             || self.context.options.rules.asks() && self.question(input, delivery, &[]).is_some();
         if needs_answer {
-            return queue_of(input, delivery);
+            return queue_of(input);
         }
 
         let held = self.inbox.for_answer.as_ref()?;
-        queue_of(input, delivery).filter(|sender| held.queues.contains_key(sender))
+        queue_of(input).filter(|sender| held.queues.contains_key(sender))
     }
 
     /// The next question that a filter must answer about an input. `asked` has the keys of the
@@ -300,30 +346,53 @@ impl<M: EntityKind> EntityActor<M> {
         }));
     }
 
-    /// Handles the inputs of a sender up to the first one with an open question,
+    /// Handles the inputs of a sender that follow no input with an open question,
     /// and keeps the others.
     fn release_answered(&mut self, mut all: Box<HeldInputs>, sender: u64, ctx: &mut Context<Self>) {
         let mut queue = all.queues.remove(&sender).unwrap_or_default();
+        let mut kept = Vec::new();
+        let mut waiting_occupants = BTreeSet::new();
+
         while let Some(mut held) = queue.pop_front() {
+            if held
+                .occupant
+                .is_some_and(|it| waiting_occupants.contains(&it))
+            {
+                kept.push(held);
+                continue;
+            }
+
             // An earlier input can have changed which rules match.
             self.ask(sender, &mut held, &mut all.open, ctx);
-            if held.is_open {
-                queue.push_front(held);
-                all.queues.insert(sender, queue);
-                break;
+            if !held.is_open {
+                self.release_held(&mut all, held, ctx);
+                continue;
             }
-            self.release_held(held, ctx);
+
+            let occupant = held.occupant.filter(|_| held.is_relayed);
+            kept.push(held);
+            let Some(occupant) = occupant else { break };
+            waiting_occupants.insert(occupant);
         }
 
+        for held in kept.into_iter().rev() {
+            queue.push_front(held);
+        }
+        if !queue.is_empty() {
+            all.queues.insert(sender, queue);
+        }
         self.inbox.for_answer = Some(all).filter(|all| !all.queues.is_empty());
     }
 
     /// Passes an input with all its answers to the next stage. A message that the archive has is
     /// confirmed as a duplicate instead.
-    fn release_held(&mut self, mut held: HeldInput, ctx: &mut Context<Self>) {
+    fn release_held(&mut self, all: &mut HeldInputs, mut held: HeldInput, ctx: &mut Context<Self>) {
+        if let Some(entry) = held.entry {
+            all.entries.remove(&entry);
+            all.mark_overtaking(&mut held.envelope.body);
+        }
+
         if let Call::Input(input, delivery) = &mut held.envelope.body {
-            // All inputs of a source wait in one queue, so the tracker has learned nothing about it
-            // during the search.
             if held.is_archived == Some(true) {
                 return self.confirm_duplicate(std::mem::take(delivery), ctx);
             }

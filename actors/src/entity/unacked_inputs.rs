@@ -26,7 +26,7 @@ const REPORT_EVERY: u64 = 16;
 /// A socket is informed at once of a handled stanza of this size in bytes, because large
 /// ones fill its window.
 const LARGE_STANZA_BYTES: usize = 16 * 1024;
-/// A queue exceeds this number of inputs only during an outage of the store.
+/// A queue exceeds this number of inputs only during an outage of the store, or behind a slow filter.
 const LONG_QUEUE: usize = 256;
 /// The approximate memory of an input without its content, in bytes.
 const INPUT_BYTES: usize = 512;

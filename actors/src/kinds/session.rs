@@ -5,8 +5,7 @@ use std::time::Duration;
 use jid::{BareJid, Jid};
 use muster_proto::hooks::Features;
 use muster_proto::machine::{
-    Clocks, ClusterTime, Env, Input, Machine, Out, SessionId, SocketCopy, Step, Then,
-    UnreplicatedOutput,
+    Clocks, ClusterTime, Env, Machine, Out, SessionId, SocketCopy, Step, Then, UnreplicatedOutput,
 };
 use muster_proto::options::Options;
 use muster_proto::rules::ask::Question;

@@ -174,7 +174,7 @@ struct InboxTask {
 }
 
 /// By the bare address of a receiver: the ids of the last messages that it had stored.
-type Receipts = HashMap<String, Vec<Cursor>>;
+type Receipts = HashMap<String, Vec<receipts::Receipt>>;
 
 /// Runs the inbox of a partition with a connection that another site has opened.
 pub(crate) fn run_inbox(inboxes: &Arc<Inboxes>, partition: Partition, connection: SiteConnection) {
@@ -513,7 +513,8 @@ impl InboxTask {
                 continue;
             }
 
-            let next = self.handle.inbox.lock().next(self.began.elapsed());
+            let asks = self.inboxes.options.rules.asks();
+            let next = self.handle.inbox.lock().next(self.began.elapsed(), asks);
             let Some(mut entry) = next else {
                 if self.handle.inbox.lock().is_cursor_awaited() {
                     self.handle.cursor_awaited.notify_one();
@@ -522,9 +523,7 @@ impl InboxTask {
                 continue;
             };
 
-            let age = entry
-                .age
-                .saturating_add(self.began.elapsed().saturating_sub(entry.at));
+            let age = entry.age_at(self.began.elapsed());
             if age >= BACKLOG_AGE_MIN {
                 let weight = 1 + entry.bytes / PACED_ENTRY_BYTES;
                 let copies = weight * COPIES_PER_ENTRY + entry.content.receivers().len();
@@ -596,7 +595,11 @@ impl InboxTask {
             }
         }
 
-        let stored = |to: &Jid| receipts.get(to.as_bare_str()).into_iter().flatten();
+        let sender = entry.content.stanza().map(receipts::sender);
+        let stored = |to: &Jid| {
+            let all = receipts.get(to.as_bare_str()).into_iter().flatten();
+            all.filter_map(move |it| it.position(sender))
+        };
         let cursor = entry.cursor;
         let has_stored = |to: &Jid| stored(to).any(|last| last.covers(cursor));
 
@@ -608,7 +611,7 @@ impl InboxTask {
                 // only the first of these steps.
                 let mut accounts = BTreeSet::new();
                 let has_later =
-                    |to: &Jid| stored(to).any(|last| last.covers(cursor) && *last != cursor);
+                    |to: &Jid| stored(to).any(|last| last.covers(cursor) && last != cursor);
                 to.retain(|to| !(has_later(to) || has_stored(to) && accounts.insert(to.to_bare())));
             }
             Content::Fanout { to, .. } => to.retain(|to| !has_stored(to)),
@@ -665,6 +668,7 @@ impl InboxTask {
             written_at,
             is_backlog,
             is_replay,
+            overtaker: None,
         };
         delivery.arrival = Some(Box::new(arrival));
 

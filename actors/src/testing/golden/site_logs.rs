@@ -63,6 +63,7 @@ pub(super) fn records() -> Vec<Record> {
         written_at: Timestamp(4),
         is_backlog: true,
         is_replay: false,
+        overtaker: None,
     };
     let juliet = BareJid::new("juliet@capulet.lit").unwrap();
     let routed = RoutedMessage::Input(

@@ -152,4 +152,8 @@ pub struct Arrival {
     pub is_backlog: bool,
     /// This site has handled the entry before its recovery: see [`crate::site::replay`].
     pub is_replay: bool,
+    /// The [sender](crate::site::receipts::sender) of an entry that has overtaken an earlier one at
+    /// its receiver. Each owner finds that out itself.
+    #[serde(skip)]
+    pub overtaker: Option<u64>,
 }

@@ -25,7 +25,7 @@ use crate::model::options::HostKind;
 use crate::model::rule_evaluation::{host_of, is_mucsub};
 use crate::model::rules::{Decision, Topic};
 use crate::ns;
-use crate::stanza::{Condition, Facts, Kind, PresenceType, Stanza};
+use crate::stanza::{Condition, Facts, Kind, MessageType, PresenceType, Stanza};
 use crate::xml::limits::Limits;
 
 /// A message with no other children causes no question.
@@ -55,6 +55,9 @@ pub struct Question {
     pub nickname: Option<String>,
     /// The user's present affiliation and role, if the room is hosted.
     pub standing: Option<(Affiliation, Role)>,
+    /// A room has relayed the stanza from an occupant to this account alone. The room's other
+    /// stanzas need not wait for the answer.
+    pub is_relayed: bool,
 }
 
 impl Question {
@@ -85,7 +88,11 @@ impl Question {
                 // A request to an account is no way into a room.
                 let topic = *topics(stanza).last()?;
                 let decision = of_incoming(session, stanza, env);
-                return Self::first(&decision, stanza, &[topic], asked);
+                let question = Self::first(&decision, stanza, &[topic], asked)?;
+                return Some(Self {
+                    is_relayed: is_relayed(session, stanza, env),
+                    ..question
+                });
             }
             None => session.submitted(stanza, env)?,
         };
@@ -195,6 +202,7 @@ impl Question {
             room: room.map(Jid::to_bare),
             nickname,
             standing: None,
+            is_relayed: false,
         })
     }
 
@@ -254,6 +262,29 @@ pub fn subject(input: &Input) -> Option<(&Stanza, Option<SessionId>)> {
         } => Some((stanza, Some(*sid))),
         _ => None,
     }
+}
+
+/// The full address of a stanza's sender, unless a room would send such a stanza to all occupants.
+/// The stanzas of one such address never overtake each other.
+pub fn private_sender(stanza: &Stanza) -> Option<&Jid> {
+    let is_public = matches!(
+        stanza.kind,
+        Kind::Presence(_) | Kind::Message(MessageType::Groupchat)
+    );
+    stanza.from.as_ref().filter(|it| it.is_full() && !is_public)
+}
+
+/// See [`Question::is_relayed`]. An address of another server counts as a room if a client has sent
+/// its presence to another nickname there.
+fn is_relayed(session: &Session, stanza: &Stanza, env: &Env<'_>) -> bool {
+    private_sender(stanza).is_some_and(|from| {
+        let is_nickname =
+            |to: &Jid| to.is_full() && to != from && to.as_bare_str() == from.as_bare_str();
+        let mut directed = session.resources.iter().flat_map(|it| &it.directed);
+
+        is_from_foreign_room(stanza, env.options)
+            || host_of(from, env.options).is_none() && directed.any(is_nickname)
+    })
 }
 
 fn key(filter: &str, topic: Topic) -> String {

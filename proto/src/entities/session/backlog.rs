@@ -176,6 +176,7 @@ mod tests {
             written_at: now,
             is_backlog: true,
             is_replay: false,
+            overtaker: None,
         };
         let options = &options();
         let features = &Features::new(vec![]);

@@ -77,6 +77,13 @@ pub fn envelope(
     envelope.with_to(account.clone())
 }
 
+/// Whether a stanza is an [`envelope`].
+pub fn is_envelope(stanza: &Stanza) -> bool {
+    let payload = stanza.payload.as_ref();
+    stanza.is_request()
+        && payload.is_some_and(|it| (&*it.ns, &*it.name) == (ns::INSPECTION, SUBMIT))
+}
+
 /// The answer of the request's receiver, from the response to an [`envelope`]. `None`: the account
 /// has refused the envelope.
 pub fn answer_in(response: &Stanza) -> Option<Stanza> {

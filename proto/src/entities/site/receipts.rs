@@ -4,16 +4,24 @@
 //! site. Therefore an account or a room stores the id of the entry in the batch that stores its
 //! message. It keeps one id for each site and partition.
 //!
+//! Such an id also stands for all earlier entries. That does not hold if an earlier entry still waits
+//! for a [filter](crate::rules::ask). The id of an entry that overtakes it has a field for its
+//! [`sender`], and stands only for the entries of that sender.
+//!
 //! That batch also has the events of the step. For a message of a room, a journal's record is the
 //! only copy that an account stores.
 
+use muster_ids::hash64;
+
 use crate::entities::machine::{Arrival, Effect, Machine};
+use crate::entities::rules::ask::private_sender;
 use crate::entities::session::offline::OFFLINE;
 use crate::entities::site::held::MOVE_HELD;
 use crate::model::archive::{ARCHIVE, HISTORY};
 use crate::model::events::{self, EVENTS};
 use crate::model::site::link::Cursor;
 use crate::model::site::{Partition, SiteId};
+use crate::stanza::Stanza;
 use crate::store::{Map, Select, Write, table};
 
 table! {
@@ -26,8 +34,33 @@ table! {
     owner: Address, removal: Erase, moved: No, readers: None, damaged: Skip, flags: [WithArchives];
 }
 
-fn field(site: SiteId, partition: Partition) -> String {
-    format!("{}-{}", site.0, partition.0)
+/// A stored id.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Receipt {
+    /// The only [`sender`] for whose entries the id stands.
+    overtaker: Option<u64>,
+    cursor: Cursor,
+}
+
+impl Receipt {
+    /// The position up to which the receiver has handled the entries of this [`sender`].
+    pub fn position(self, sender: Option<u64>) -> Option<Cursor> {
+        (self.overtaker.is_none() || self.overtaker == sender).then_some(self.cursor)
+    }
+}
+
+/// The hash of the address whose stanzas each receiver handles in their order.
+pub fn sender(stanza: &Stanza) -> u64 {
+    let bare = stanza.from.as_ref().map_or("", |from| from.as_bare_str());
+    let address = private_sender(stanza).map_or(bare, |from| from.as_str());
+    hash64(address.as_bytes())
+}
+
+fn field(site: SiteId, partition: Partition, overtaker: Option<u64>) -> String {
+    match overtaker {
+        None => format!("{}-{}", site.0, partition.0),
+        Some(sender) => format!("{}-{}-{sender}", site.0, partition.0),
+    }
 }
 
 /// The table for the id of the message that this write adds to a log. It is in the same
@@ -72,7 +105,7 @@ pub fn record<M: Machine>(effects: &mut [Effect<M>], receiver: &str, arrival: &A
     }
     first.push(table.set(
         receiver,
-        &field(arrival.site, arrival.partition),
+        &field(arrival.site, arrival.partition, arrival.overtaker),
         &arrival.cursor,
     ));
     true
@@ -80,10 +113,17 @@ pub fn record<M: Machine>(effects: &mut [Effect<M>], receiver: &str, arrival: &A
 
 /// The write which says that this receiver has handled all entries up to the cursor.
 pub fn write(receiver: &str, site: SiteId, partition: Partition, cursor: Cursor) -> Write {
-    SITE_RECEIVED.set(receiver, &field(site, partition), &cursor)
+    SITE_RECEIVED.set(receiver, &field(site, partition, None), &cursor)
 }
 
 /// The queries for the last stored messages that this receiver has from that site and partition.
-pub fn queries(receiver: &str, site: SiteId, partition: Partition) -> [Select<Option<Cursor>>; 2] {
-    [SITE_ARCHIVED, SITE_RECEIVED].map(|table| table.get(receiver, &field(site, partition)))
+pub fn queries(receiver: &str, site: SiteId, partition: Partition) -> [Select<Vec<Receipt>>; 2] {
+    let receipt = move |(name, cursor): (String, Cursor)| {
+        let overtaker = name.split('-').nth(2).and_then(|it| it.parse().ok());
+        (name == field(site, partition, overtaker)).then_some(Receipt { overtaker, cursor })
+    };
+    [SITE_ARCHIVED, SITE_RECEIVED].map(|table| {
+        let all = table.all(receiver);
+        all.map(move |fields| fields.into_iter().filter_map(receipt).collect())
+    })
 }

@@ -31,6 +31,11 @@ pub const ALL_DOMAINS: &str = "*";
 pub const RULES_MAX: usize = 2_000;
 /// Bytes of one list as JSON.
 pub const LIST_BYTES_MAX: usize = 512 * 1024;
+/// The unconfirmed stanzas of a connection that many senders share, while a rule asks a filter. A
+/// stanza that waits for its answer stays unconfirmed, and would soon fill the usual window.
+pub const FILTER_WINDOW: u64 = 2_048;
+/// The same for their bytes.
+pub const FILTER_WINDOW_BYTES: u32 = 2 << 20;
 /// Bytes of one entry of [`Rule::text`].
 const TEXT_BYTES_MAX: usize = 100;
 /// Bytes of one entry of [`Rule::namespace`].

@@ -8,9 +8,10 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use super::entry::Content;
+use super::entry::{BACKLOG_AGE_MIN, Content};
 use super::link::{Cursor, WINDOW_BYTES};
 use super::{Partition, SiteId};
+use crate::model::rules::{FILTER_WINDOW, FILTER_WINDOW_BYTES};
 use crate::store::{Select, Store, StoreError, table};
 
 table! {
@@ -51,6 +52,11 @@ pub struct Received {
 }
 
 impl Received {
+    /// Its age at that time of the connection.
+    pub fn age_at(&self, now: Duration) -> Duration {
+        self.age.saturating_add(now.saturating_sub(self.at))
+    }
+
     fn is_notice(&self) -> bool {
         matches!(self.content, Content::Notice { .. })
     }
@@ -118,8 +124,9 @@ impl Inbox {
     }
 
     /// The next entry, if it may be routed now. It is open until [`Inbox::settle`].
-    pub fn next(&mut self, now: Duration) -> Option<Received> {
-        if !self.may_route(self.waiting.front()?, now) {
+    /// `asks`: a rule asks a filter.
+    pub fn next(&mut self, now: Duration, asks: bool) -> Option<Received> {
+        if !self.may_route(self.waiting.front()?, now, asks) {
             return None;
         }
         let entry = self.waiting.pop_front()?;
@@ -172,13 +179,21 @@ impl Inbox {
         })
     }
 
-    fn may_route(&self, entry: &Received, now: Duration) -> bool {
+    fn may_route(&self, entry: &Received, now: Duration, asks: bool) -> bool {
         if self.needs_stored_cursor(entry) {
             return self.is_settled();
         }
         if entry.is_notice() {
             return self.open.is_empty();
         }
+
+        // A backlog keeps the small window, by which slow clients pace it.
+        let (count_max, bytes_max) = if asks && entry.age_at(now) < BACKLOG_AGE_MIN {
+            (FILTER_WINDOW, FILTER_WINDOW_BYTES as usize)
+        } else {
+            (OPEN_MAX, OPEN_BYTES_MAX)
+        };
+
         let mut count = 0;
         let mut bytes = 0;
         for (number, (since, size)) in self.open.iter().rev() {
@@ -186,12 +201,12 @@ impl Inbox {
             if age >= OVERDUE_AFTER {
                 break;
             }
-            if age < OVERTAKE_AFTER && entry.cursor.number.saturating_sub(*number) >= OPEN_MAX {
+            if age < OVERTAKE_AFTER && entry.cursor.number.saturating_sub(*number) >= count_max {
                 return false;
             }
             (count, bytes) = (count + 1, bytes + size);
         }
-        count < OPEN_MAX && bytes < OPEN_BYTES_MAX
+        count < count_max && bytes < bytes_max
     }
 
     /// Everything that the entry of that number has caused is safe.

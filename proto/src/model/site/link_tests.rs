@@ -5,7 +5,7 @@ use std::time::Duration;
 use muster_ids::Slot;
 use serde_json::json;
 
-use super::entry::{Class, Content, Header};
+use super::entry::{BACKLOG_AGE_MIN, Class, Content, Header};
 use super::inbox::{Inbox, OVERDUE_AFTER, OVERTAKE_AFTER, Received, SITE_INBOX, owner};
 use super::link::{Batch, Cursor, TransitTime};
 use super::{Partition, Site, SiteId, SiteTable};
@@ -65,7 +65,7 @@ fn receive(inbox: &mut Inbox, cursor: Cursor, content: Content) {
 
 /// The numbers of all entries that can be routed now.
 fn route(inbox: &mut Inbox, now: Duration) -> Vec<u64> {
-    std::iter::from_fn(|| inbox.next(now))
+    std::iter::from_fn(|| inbox.next(now, false))
         .map(|entry| entry.cursor.number)
         .collect()
 }
@@ -429,6 +429,7 @@ fn the_id_of_a_message_is_stored_in_one_batch_with_all_its_copies() {
         written_at: Timestamp(0),
         is_backlog: false,
         is_replay: false,
+        overtaker: None,
     };
     assert!(!receipts::record(
         &mut [append(UPLOADS.name)],
@@ -443,11 +444,48 @@ fn the_id_of_a_message_is_stored_in_one_batch_with_all_its_copies() {
     assert_eq!((first.len(), second.len()), (3, 0));
     let mut store = MemoryStore::default();
     store.persist(first);
-    let read = |partition| receipts::queries(juliet, TOKYO, partition).map(|it| store.select(it));
     assert_eq!(
-        (read(partition), read(Partition(3))),
-        ([Some(cursor), None], [None, None])
+        [partition, Partition(3)].map(|it| positions(&store, it, None)),
+        [vec![cursor], vec![]]
     );
+
+    // The id of an entry that has overtaken another stands only for its own sender.
+    let overtaking = Arrival {
+        cursor: at(1, 9),
+        overtaker: Some(7),
+        ..arrival
+    };
+    let mut effects = [append(ARCHIVE.name)];
+    receipts::record(&mut effects, juliet, &overtaking);
+    let [Effect::Persist(writes, _)] = &effects else {
+        panic!()
+    };
+    store.persist(&writes[1..]);
+    assert_eq!(
+        [None, Some(6), Some(7)].map(|it| positions(&store, partition, it)),
+        [vec![cursor], vec![cursor], vec![cursor, at(1, 9)]]
+    );
+    assert_eq!(positions(&store, Partition(3), Some(7)), []);
+}
+
+/// The positions up to which Juliet has stored the entries of that sender, in ascending order.
+fn positions(store: &MemoryStore, partition: Partition, sender: Option<u64>) -> Vec<Cursor> {
+    let queries = receipts::queries("juliet@capulet.lit", TOKYO, partition);
+    let stored = queries.into_iter().flat_map(|it| store.select(it));
+    let mut positions = Vec::from_iter(stored.filter_map(|it| it.position(sender)));
+    positions.sort_by_key(|it| it.number);
+    positions
+}
+
+#[test]
+fn with_a_filter_only_a_backlog_keeps_the_small_window() {
+    for (now, count) in [(START, 2_048), (BACKLOG_AGE_MIN, 64)] {
+        let mut inbox = Inbox::default();
+        for number in 1..=3_000 {
+            receive(&mut inbox, at(1, number), chat("a"));
+        }
+        assert_eq!(std::iter::from_fn(|| inbox.next(now, true)).count(), count);
+    }
 }
 
 #[test]
@@ -460,6 +498,7 @@ fn the_events_of_a_step_share_the_batch_of_the_id() {
         written_at: Timestamp(0),
         is_backlog: false,
         is_replay: false,
+        overtaker: None,
     };
     let event = |kind| {
         EVENTS.set(

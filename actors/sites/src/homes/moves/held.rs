@@ -613,6 +613,10 @@ impl Homes {
         let queries = receipts::queries(address.as_str(), site, partition)
             .map(|query| query.read(&*self.storage));
         let stored: Vec<_> = try_join_all(queries).await?.into_iter().flatten().collect();
+        let is_stored = |entry, sender| {
+            let mut positions = stored.iter().filter_map(|it| it.position(sender));
+            positions.any(|position| position.covers(entry))
+        };
         let awaits_copy = self
             .read_home(&address)
             .await?
@@ -625,7 +629,7 @@ impl Homes {
                     producer,
                     number: held.id,
                 };
-                if stored.iter().any(|stored| stored.covers(cursor)) {
+                if is_stored(cursor, held.content.stanza().map(receipts::sender)) {
                     continue;
                 }
 
@@ -637,6 +641,7 @@ impl Homes {
                     written_at: now().before(age),
                     is_backlog: age >= BACKLOG_AGE_MIN,
                     is_replay: held.is_replay,
+                    overtaker: None,
                 };
                 let key =
                     IdempotencyKey::new(KeySource::HeldStanzas { log: source, first }, number, 0);
@@ -654,7 +659,7 @@ impl Homes {
             producer,
             number: last,
         };
-        if stored.iter().any(|stored| stored.covers(cursor)) {
+        if is_stored(cursor, None) {
             return Ok(());
         }
 

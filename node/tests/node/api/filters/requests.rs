@@ -222,6 +222,132 @@ fn a_waiting_join_holds_only_the_later_stanzas_of_its_sender_to_that_room() {
     assert_eq!(next_body(&mut juliet), "third");
 }
 
+/// While the filter decides on a request of the occupant `Romeo` to Juliet, she gets the other
+/// traffic of the room. `request` sends the request, and then the private message `last`. `talk`
+/// sends a message to all occupants.
+fn check_relayed_request(
+    scene: &Scene,
+    juliet: &mut Client,
+    request: impl FnOnce(&mut Client),
+    talk: impl Fn(&mut Client, usize),
+    mut other: Client,
+) {
+    /// More than the usual window of the component's connection.
+    const COUNT: usize = 100;
+    let gate = scene.service.lock().gate.clone();
+    let closed = gate.write();
+    request(&mut other);
+    muster_kit::wait_until(|| scene.service.lock().questions.len() == 1);
+
+    for number in 0..COUNT {
+        talk(&mut other, number);
+    }
+    for number in 0..COUNT {
+        assert_eq!(next_body(juliet), number.to_string());
+    }
+
+    drop(closed);
+    assert_eq!(next_body(juliet), "last");
+    other.until("</points>");
+}
+
+fn message(addresses: &str, kind: &str, text: impl std::fmt::Display) -> String {
+    format!("<message {addresses} type='{kind}'><body>{text}</body></message>")
+}
+
+#[test]
+fn a_request_in_a_room_of_another_server_holds_only_its_occupant() {
+    let scene = Scene::new("timeout_ms = 5000", rules());
+    let mut juliet = scene.user("juliet");
+    let mut other = scene.other();
+    juliet.say(&enter(&format!("tomb@{OTHER}/Juliet"), "pass"));
+    other.until(" from='");
+    let to = other.until("'");
+
+    let of = |nick: &str| format!("from='tomb@{OTHER}/{nick}' to='{to}'");
+    check_relayed_request(
+        &scene,
+        &mut juliet,
+        |other| {
+            other.say(&points(&of("Romeo"), "wait"));
+            other.say(&message(&of("Romeo"), "chat", "last"));
+        },
+        |other, number| {
+            let kind = ["groupchat", "chat"][number % 2];
+            other.say(&message(&of("Paris"), kind, number));
+        },
+        other,
+    );
+}
+
+#[test]
+fn a_request_in_a_room_of_another_domain_holds_only_its_occupant() {
+    const TOMB: &str = "tomb@conference.montague.lit";
+    let more = "timeout_ms = 5000\ndomains = ['capulet.lit']\n[[domain]]\nname = 'montague.lit'";
+    let scene = Scene::new(more, json!([]));
+    let list = json!({ "rules": [rules()[0]] });
+    assert_eq!(scene.status("PUT", "/rules?domain=capulet.lit", list), 200);
+    assert_eq!(scene.status("POST", "/rooms", json!({ "jid": TOMB })), 201);
+
+    let mut juliet = scene.user("juliet");
+    juliet.ask(&enter(&format!("{TOMB}/Juliet"), "pass"), &["<subject"]);
+    let mut other = scene.other();
+    let of = |name: &str, to: &str| format!("from='{name}@{OTHER}/r' to='{TOMB}{to}'");
+    for name in ["romeo", "paris"] {
+        let addresses = of(name, &format!("/{name}"));
+        let join = format!("<presence {addresses}><x xmlns='{MUC}'/></presence>");
+        other.ask(&join, &["<subject"]);
+    }
+
+    check_relayed_request(
+        &scene,
+        &mut juliet,
+        |other| {
+            other.say(&points(&of("romeo", "/Juliet"), "wait"));
+            other.say(&message(&of("romeo", "/Juliet"), "chat", "last"));
+        },
+        |other, number| {
+            other.say(&message(&of("paris", ""), "groupchat", number));
+        },
+        other,
+    );
+}
+
+#[test]
+fn a_waiting_request_of_the_api_delays_no_other_call_and_is_measured() {
+    let scene = Scene::new("timeout_ms = 5000", rules());
+    let _juliet = scene.user("juliet");
+    let payload = format!("<query xmlns='{POINTS}' do='wait'/>");
+    let request = json!({ "type": "get", "to": "capulet.lit", "payload": payload });
+    let path = format!("/accounts/{JULIET}/requests");
+
+    let gate = scene.service.lock().gate.clone();
+    let api = &scene.api;
+    std::thread::scope(|threads| {
+        let closed = gate.write();
+        let call = threads.spawn(|| api.does("POST", "/accounts/{jid}/requests", &path, request));
+        muster_kit::wait_until(|| scene.service.lock().questions.len() == 1);
+        let presence = format!("/accounts/{JULIET}/presence");
+        assert_eq!(scene.status("GET", &presence, Value::Null), 200);
+
+        drop(closed);
+        let answer = call.join().unwrap().to_string();
+        assert!(answer.contains("</points>"), "{answer}");
+    });
+
+    assert_eq!(scene.status("GET", "/nothing", Value::Null), 404);
+    let metrics = muster_base::metrics::render();
+    for series in [
+        "muster_filter_question_seconds_count{filter=\"f\"} ",
+        "muster_api_request_seconds_count ",
+        "muster_api_requests_total{status=\"2xx\"} ",
+        "muster_api_requests_total{status=\"4xx\"} ",
+    ] {
+        let count = metrics.lines().find_map(|it| it.strip_prefix(series));
+        assert!(count.is_some_and(|it| it != "0"), "{series}in {metrics}");
+    }
+}
+
 #[test]
 fn the_api_creates_rooms_where_only_administrators_may() {
     let scene = Scene::new("", json!([]));

@@ -5,6 +5,7 @@
 mod connections;
 mod cuts;
 mod features;
+mod filters;
 mod homes;
 mod invariants;
 mod logs;
