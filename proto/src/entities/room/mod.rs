@@ -74,6 +74,7 @@ mod subscriber_handover;
 mod subscriber_reads;
 mod subscribers;
 mod subscribing;
+mod subscription_counts;
 mod unaffiliated;
 mod unlock;
 mod versions;
@@ -685,7 +686,7 @@ impl Room {
     pub fn records(&self) -> usize {
         self.occupants.session_count()
             + self.affiliations.len()
-            + self.subscriber_records().count()
+            + self.subscriber_record_count()
             + self.history.iter().count()
     }
 

@@ -272,6 +272,10 @@ impl Room {
         nick: &str,
         step: &mut Step<'_, Self>,
     ) {
+        if self.listener_count(&[Node::Subscribers]) == 0 {
+            return;
+        }
+
         let payload = |with_jid: bool| {
             let element = el(name, ns::MUCSUB)
                 .with_some("jid", with_jid.then_some(user.as_str()))

@@ -18,6 +18,7 @@ use super::affiliations::Affiliation;
 use super::config::Config;
 use super::nick_index::NickIndex;
 use super::settings::Settings;
+use super::subscription_counts::SubscriptionCounts;
 use super::versions::CHANGES_MAX;
 use crate::entities::hooks::State;
 use crate::entities::machine::{Env, Step};
@@ -143,6 +144,8 @@ pub(super) struct Subscribers {
     by_user: BTreeMap<BareJid, Subscriber>,
     #[serde(skip)]
     index: NickIndex,
+    #[serde(skip)]
+    counts: SubscriptionCounts,
 }
 
 impl Subscribers {
@@ -166,6 +169,8 @@ impl State for Subscribers {
         if let Some(nick) = new.as_ref().and_then(Subscriber::nick) {
             self.index.add(nick, &user);
         }
+        let [before, after] = [&old, &new].map(|it| it.as_ref()?.subscription.as_ref());
+        self.counts.replace(before, after);
         self.by_user.extend(new.map(|new| (user, new)));
     }
 
@@ -261,9 +266,24 @@ impl Room {
 
     /// The number of subscribers with one of these nodes.
     pub(super) fn listener_count(&self, nodes: &[Node]) -> usize {
-        self.subscriber_records()
-            .filter(|(_, it)| nodes.iter().any(|node| it.wants(*node)))
-            .count()
+        self.count_subscriptions(Some(nodes))
+    }
+
+    /// The number of subscribers.
+    pub(super) fn subscription_count(&self) -> usize {
+        self.count_subscriptions(None)
+    }
+
+    fn count_subscriptions(&self, nodes: Option<&[Node]>) -> usize {
+        let all = || self.subscriptions().map(|(_, it)| it);
+        let subscribers = self.features.get::<Subscribers>();
+        subscribers.map_or(0, |it| it.counts.count(nodes, all))
+    }
+
+    /// The number of present and former subscribers.
+    pub(super) fn subscriber_record_count(&self) -> usize {
+        let subscribers = self.features.get::<Subscribers>();
+        subscribers.map_or(0, |it| it.by_user.len())
     }
 
     /// The subscribers with this nickname, or with one that looks the same.

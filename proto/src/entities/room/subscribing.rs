@@ -173,7 +173,7 @@ impl Room {
             false => 2,
         };
         let places = env.options.limits.room_affiliations_max.div_ceil(divisor);
-        if self.subscriptions().count() < places {
+        if self.subscription_count() < places {
             Ok(())
         } else {
             Err(lists_full())
@@ -224,7 +224,7 @@ impl Room {
     ) {
         self.announce_subscribers(step);
         let is_full = self.subscriber(&user).is_none()
-            && self.subscriber_records().count() >= step.options.limits.room_affiliations_max;
+            && self.subscriber_record_count() >= step.options.limits.room_affiliations_max;
         let mut writes = if is_full {
             self.evict_former_subscriber(step)
         } else {
