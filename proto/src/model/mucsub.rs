@@ -393,7 +393,8 @@ pub(crate) struct Batch {
     pub(crate) status: Status,
     /// The start of the request.
     pub(crate) after: u64,
-    /// The newest id of the room when the read began.
+    /// The newest id of the room when the read began. For a query of the archive, it is the id
+    /// before the one that a new message would have got then.
     pub(crate) end: u64,
     /// The id behind which the next read continues. `None`: the range has no further messages.
     pub(crate) next: Option<u64>,

@@ -21,7 +21,6 @@ pub use full_text::search_words;
 pub use metadata::{metadata, metadata_element};
 pub(crate) use retention::check_limits;
 pub use retention::{ARCHIVE_SIZE, CHECKED_EVERY, StoredSize, enforce_limits};
-pub(crate) use search::room_unavailable;
 pub use search::{ArchiveQuery, LongSearch, SENDER_ID, form, result};
 
 /// The cost of a read from an archive, in points of `limits.work_per_minute_max`.
@@ -32,7 +31,7 @@ const BYTES_PER_POINT: usize = 64 * 1024;
 /// Archived messages as XML with their ids, oldest first.
 pub type Entries = Vec<(u64, Vec<u8>)>;
 
-/// A page with the messages of rooms, and the rooms whose messages it can lack.
+/// A page with the messages of rooms, and the rooms that it omits because of a lasting error.
 pub type Merged = (Entries, BTreeSet<BareJid>);
 
 /// A machine that has an archive.

@@ -417,7 +417,7 @@ impl ArchiveQuery {
         if entries.is_empty() && self.is_stable {
             return step.refuse(&self.iq, unknown_id(&id.to_string()));
         } else if entries.is_empty() {
-            return step.refuse(&self.iq, room_unavailable());
+            return step.refuse(&self.iq, room_omitted());
         }
 
         if self.ids.contains(&id) {
@@ -441,7 +441,7 @@ impl ArchiveQuery {
         });
     }
 
-    /// Adds the messages of rooms to a page, and continues. An unreachable room is not asked again.
+    /// Adds the messages of rooms to a page, and continues. An omitted room is not asked again.
     fn merge<M: Archiving>(
         mut self,
         (page, entries): (Page, Entries),
@@ -460,7 +460,7 @@ impl ArchiveQuery {
             Box::new(move |machine, merged, step| match merged {
                 // The query is only for that room.
                 Ok((_, missing)) if !missing.is_empty() && self.with.is_some() => {
-                    step.refuse(&self.iq, room_unavailable())
+                    step.refuse(&self.iq, room_omitted())
                 }
                 Ok((entries, missing)) => {
                     self.is_stable &= missing.is_empty();
@@ -849,11 +849,9 @@ fn still_running() -> StanzaError {
         .of_type(ErrorType::Wait)
 }
 
-/// The error of a query that needs the messages of an unreachable room.
-pub(crate) fn room_unavailable() -> StanzaError {
-    Condition::ResourceConstraint
-        .text("A room has not answered. Please repeat the query.")
-        .of_type(ErrorType::Wait)
+/// The error of a query that needs the messages of a room with a lasting error.
+fn room_omitted() -> StanzaError {
+    Condition::ServiceUnavailable.text("The messages of this room cannot be read.")
 }
 
 fn unknown_id(id: &str) -> StanzaError {

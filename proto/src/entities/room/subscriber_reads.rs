@@ -15,8 +15,8 @@ use crate::model::archive::{HISTORY, imported, is_tombstone};
 use crate::model::author;
 use crate::model::mucsub::{self, Batch, Node, Read, Wrapped};
 use crate::ns;
-use crate::stanza::{Condition, ErrorType, Stanza, StanzaError};
-use crate::store::Page;
+use crate::stanza::{Condition, Stanza, StanzaError};
+use crate::store::{Page, StoreError};
 
 /// The number of messages in one answer.
 pub(super) const BATCH_MAX: usize = 100;
@@ -47,7 +47,7 @@ struct Reading {
     iq: Stanza,
     user: BareJid,
     request: Read,
-    /// The newest id when the read began.
+    /// See [`Batch::end`].
     end: u64,
     /// The part of the request that lies in one period.
     page: Page,
@@ -110,6 +110,11 @@ impl Room {
 
         let page = pages.next();
         let is_empty = page.is_none();
+        let end = if request.is_delivery {
+            end
+        } else {
+            self.next_message_id(step.creation_date()) - 1
+        };
         let reading = Reading {
             iq,
             user,
@@ -126,13 +131,11 @@ impl Room {
         } else if is_recent {
             let entries = self.history.page(&reading.page);
             self.finish_reading(reading, entries, step);
-        } else if reading.request.is_delivery {
+        } else {
             // The store can still lack messages, for example those of a former owner.
             step.persist_then(vec![], |room, step| {
                 room.read_stored_messages(reading, step)
             });
-        } else {
-            self.read_stored_messages(reading, step);
         }
     }
 
@@ -140,7 +143,11 @@ impl Room {
         let query = HISTORY.raw().page(&self.address, reading.page.clone());
         step.query(query, move |room, reply, step| match reply {
             Ok(entries) => room.finish_reading(reading, entries, step),
-            Err(error) => step.refuse(&reading.iq, store_error(&error).of_type(ErrorType::Wait)),
+            // One damaged entry must not stop each query of the user's archive.
+            Err(StoreError::Failed(_) | StoreError::Damaged(_)) if !reading.request.is_delivery => {
+                step.refuse(&reading.iq, Condition::InternalServerError);
+            }
+            Err(error) => step.refuse(&reading.iq, store_error(&error)),
         });
     }
 

@@ -199,7 +199,7 @@ fn with_chat_and_room() -> (Hall, Client) {
 }
 
 #[test]
-fn only_an_unreachable_room_of_another_site_leaves_a_page_that_is_not_stable() {
+fn a_room_that_is_unavailable_at_any_site_gives_a_temporary_error_and_no_messages() {
     let with = format!(
         "<x xmlns='jabber:x:data' type='submit'><field var='with'><value>{HALL}</value></field></x>"
     );
@@ -225,13 +225,89 @@ fn only_an_unreachable_room_of_another_site_leaves_a_page_that_is_not_stable() {
         hall.says(romeo, &query);
         hall.world.store.is_unavailable = true;
         hall.world.store_answers();
+        hall.world.wait(11);
 
-        let expected: &[&str] = if is_elsewhere && form.is_empty() {
-            &["<body>Chat", "stable='false'"]
-        } else {
-            &["<resource-constraint"]
-        };
-        assert_has(&hall.heard(romeo), expected);
+        let heard = hall.heard(romeo);
+        assert_has(&heard, &["<resource-constraint", "type='wait'"]);
+        assert!(!heard.contains("<body>Chat"), "{heard}");
+    }
+}
+
+#[test]
+fn a_block_of_the_inviter_does_not_stop_the_rest_of_the_archive() {
+    let mut hall = Hall::new();
+    let romeo = hall.world.enter("romeo@montague.lit/phone");
+    let request = subscription(&format!("jid='{ROMEO}' nick='R'"), "messages");
+    hall.sets(hall.juliet, &request);
+    hall.writes("Room");
+    hall.world.account(NURSE);
+    let chat = format!("<message to='{NURSE}' type='chat'><body>Chat</body></message>");
+    hall.says(romeo, &chat);
+
+    let item = "<item jid='juliet@capulet.lit'/>";
+    let block = format!("<block xmlns='{}'>{item}</block>", ns::BLOCKING);
+    hall.says(romeo, &format!("<iq type='set' id='b'>{block}</iq>"));
+    assert!(found(&mut hall, romeo, &[]).contains(&"Chat".to_owned()));
+}
+
+/// The clock stands still during the pages, so one request to each room for each page would exceed
+/// the budget of the account.
+#[test]
+fn an_app_with_200_rooms_pages_through_its_archive_within_the_default_budget() {
+    let mut hall = Hall::new();
+    let romeo = hall.subscriber(ROMEO, "messages");
+    let rooms: Vec<_> = (0..200)
+        .map(|it| format!("room{it}@conference.montague.lit"))
+        .collect();
+    let writes = |hall: &mut Hall, room: usize, text: &str| {
+        let to = &rooms[room];
+        let message = format!("<message to='{to}' type='groupchat'><body>{text}</body></message>");
+        assert_has(&hall.says(romeo, &message), &["<event"]);
+    };
+    for room in &rooms {
+        hall.world.wait(1);
+        let request = subscription("nick='R'", "messages");
+        let request = format!("<iq to='{room}' type='set' id='s'>{request}</iq>");
+        assert_has(&hall.says(romeo, &request), &["type='result'"]);
+    }
+
+    // Every second message is in the first room, and most rooms have none.
+    let mut all: Vec<_> = (0..140).map(|it| it.to_string()).collect();
+    for (number, text) in all.iter().enumerate() {
+        hall.world.wait(1);
+        writes(&mut hall, number % 2 * (number % 23), text);
+    }
+
+    for name in ["after", "before"] {
+        hall.world.wait(60);
+        let mut seen: Vec<(String, String)> = vec![];
+        loop {
+            let id = seen.last().map_or("", |(id, _)| id);
+            let set = format!("<max>10</max><{name}>{id}</{name}>");
+            let (mut entries, answer) = page(&mut hall, romeo, &[], &set);
+            assert_has(&answer, &["type='result'"]);
+            if name == "before" {
+                entries.reverse();
+            }
+            seen.extend(entries);
+
+            // A room that was silent at the first page gets a message before the last.
+            if name == "after" && seen.len() == 20 {
+                for (room, text) in [(199, "New"), (0, "Newer")] {
+                    hall.world.wait(1);
+                    writes(&mut hall, room, text);
+                    all.push(text.to_owned());
+                }
+            }
+            if answer.contains("complete='true'") {
+                break;
+            }
+        }
+
+        if name == "before" {
+            seen.reverse();
+        }
+        assert_eq!(Vec::from_iter(seen.into_iter().map(|it| it.1)), all);
     }
 }
 
