@@ -30,7 +30,7 @@ pub async fn compare(
         let (key, received) = match kind {
             Kind::Chat => (
                 ARCHIVE.key(format!("u{number}@{DOMAIN}")),
-                oracle.chats_received_by(number),
+                oracle.received_by(number, &Kind::Chat),
             ),
             Kind::Room => (
                 HISTORY.key(format!("r{number}@conference.{DOMAIN}")),
@@ -112,7 +112,7 @@ fn written(xml: &[u8]) -> Option<SentMessage> {
 
 /// The errors in an archive: acknowledged messages must be there, each of them once, in the order
 /// in which each session of the client received them.
-fn differences(
+pub(crate) fn differences(
     archive: &[SentMessage],
     acknowledged: &[Message],
     received: &[Vec<SentMessage>],

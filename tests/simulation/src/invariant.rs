@@ -43,6 +43,9 @@ pub enum Invariant {
     Archived,
     /// All occupants of a room receive messages in the same order (XEP-0045 §7.4).
     RoomOrder,
+    /// Each subscriber of a room gets each acknowledged message, whether online or not
+    /// (docs/mucsub.md).
+    SubscribersServed,
     /// The number of handled stanzas never decreases, and never exceeds the number of sent
     /// stanzas (XEP-0198 §4).
     ExactCount,
@@ -114,7 +117,7 @@ impl Invariant {
             Self::OncePerConnection | Self::OneOwner => FaultTolerance::SingleFault,
             Self::Kept | Self::NotRefused | Self::ChatStateOrder => FaultTolerance::SingleFault,
             Self::SessionSurvives | Self::RoomSurvives => FaultTolerance::SingleFault,
-            Self::OneOutcome => FaultTolerance::SingleFault,
+            Self::OneOutcome | Self::SubscribersServed => FaultTolerance::SingleFault,
             Self::ExactCount => FaultTolerance::Always,
             Self::Membership | Self::ViewConverges | Self::ServiceReturns => FaultTolerance::Always,
             Self::NothingUnderWay | Self::LeavesInTime => FaultTolerance::Always,

@@ -39,6 +39,7 @@ mod runner;
 mod service_gaps;
 pub mod sites;
 mod store;
+mod subscribers;
 mod tasks;
 mod wrong_passwords;
 

@@ -378,18 +378,18 @@ impl Oracle {
             .unwrap_or_default()
     }
 
-    /// The chat messages that each session of a client has received, in order.
-    pub fn chats_received_by(&self, client: usize) -> Vec<Vec<(Message, u32)>> {
+    /// The messages of a kind that each session of a client has received, in order.
+    pub fn received_by(&self, client: usize, kind: &Kind) -> Vec<Vec<(Message, u32)>> {
         let known = self.known.borrow();
         let sessions = known.received.iter().filter(|((who, _), _)| *who == client);
-        let chats = |received: &Vec<(Message, u32)>| {
+        let of_kind = |received: &Vec<(Message, u32)>| {
             received
                 .iter()
-                .filter(|(message, _)| message.kind == Kind::Chat)
+                .filter(|(message, _)| message.kind == *kind)
                 .cloned()
                 .collect()
         };
-        sessions.map(|(_, received)| chats(received)).collect()
+        sessions.map(|(_, received)| of_kind(received)).collect()
     }
 
     /// Whether all messages that must arrive have arrived.

@@ -44,7 +44,9 @@ use crate::platform::{self, Defect, Platform};
 use crate::races;
 use crate::rng::Rng;
 use crate::service_gaps::{Provider, ServiceGaps};
+use crate::sites::User;
 use crate::store::Store;
+use crate::subscribers::{self, Subscribers};
 use crate::tasks::NodeTasks;
 
 /// The clients exchange messages for this time before the faults begin.
@@ -126,6 +128,8 @@ pub struct Script {
     pub platform: bool,
     /// A deliberate defect of these.
     pub defect: Option<Defect>,
+    /// The persistent room has subscribers. Not with `ends_empty`.
+    pub has_subscribers: bool,
     /// All clients leave at the end, and the nodes must forget them. Not with `external`,
     /// `probes` or `platform`.
     pub ends_empty: bool,
@@ -154,8 +158,8 @@ impl Script {
 
 /// Runs the history of a seed. One history in four has a fault during a planned operation, and one
 /// in six is one of the [`races`]. One in eight attacks time limits, and one in sixteen has a
-/// single node. One in 32 has [`crashes`] with another server and a component. A verbose history is
-/// printed as it happens.
+/// single node. One in 32 has [`crashes`] with another server and a component. One in three has
+/// subscribers. A verbose history is printed as it happens.
 ///
 /// # Panics A node panics.
 pub fn play(seed: u64, loud: bool) -> Outcome {
@@ -174,6 +178,7 @@ pub fn play(seed: u64, loud: bool) -> Outcome {
             seed,
             Script {
                 nodes: Some(1),
+                has_subscribers: seed.is_multiple_of(3),
                 ..Script::default()
             },
             loud,
@@ -189,6 +194,7 @@ pub fn play(seed: u64, loud: bool) -> Outcome {
         platform: seed % 11 == 10,
         has_chat_states: seed % 3 == 1,
         has_wrong_passwords: seed % 13 == 7 && seed % 25 != 4,
+        has_subscribers: seed.is_multiple_of(3) && seed % 25 != 4,
         ..Script::default()
     };
     if seed % 8 == 5 {
@@ -487,6 +493,10 @@ async fn direct(scene: FaultTargets, script: Script, mut rng: Rng) -> Outcome {
         let started = Platform::start(std::slice::from_ref(&scene), script.defect, &mut rng).await;
         platform = Some(started.with_tasks(script.tasks));
     }
+    let mut subscribers = None;
+    if script.has_subscribers {
+        subscribers = Some(start_subscribers(&scene, &mut rng).await);
+    }
     crate::probes::start(&scene, &oracle, script.probes, &mut rng).await;
     if script.has_wrong_passwords {
         crate::wrong_passwords::start(&scene, rng.below(nodes.count()), &mut rng).await;
@@ -537,6 +547,7 @@ async fn direct(scene: FaultTargets, script: Script, mut rng: Rng) -> Outcome {
     heal(&scene);
     oracle.set_phase(Phase::Rest);
     platform.iter().for_each(Platform::rest);
+    subscribers.iter().for_each(Subscribers::rest);
     settle(&scene, &oracle, if single { SETTLE } else { SETTLE_LONG }).await;
     clients.extend(sleepers.iter().map(|role| begin(role, &mut rng)));
     exchange_last_messages(&oracle, &roles).await;
@@ -550,6 +561,9 @@ async fn direct(scene: FaultTargets, script: Script, mut rng: Rng) -> Outcome {
     if let Some(platform) = platform {
         platform.check(std::slice::from_ref(&store), &oracle).await;
     }
+    if let Some(subscribers) = subscribers {
+        subscribers.check(&scene, &oracle).await;
+    }
     gaps.check(&scene, &oracle).await;
     if script.ends_empty {
         clients.iter().for_each(JoinHandle::abort);
@@ -559,6 +573,18 @@ async fn direct(scene: FaultTargets, script: Script, mut rng: Rng) -> Outcome {
     let demanded =
         |invariant: Invariant, _: &str| borne || invariant.demand() == FaultTolerance::Always;
     verdict(&oracle, demanded, epoch, &history)
+}
+
+/// Creates the persistent room and the accounts of its subscribers.
+async fn start_subscribers(scene: &FaultTargets, rng: &mut Rng) -> Subscribers {
+    let accounts = subscribers::users().map(|it| account(&format!("{it}@{DOMAIN}")));
+    scene.store.put(Batch::unfenced(accounts.into())).await;
+    let owner = User::connect(scene, 0, "u0", "founder").await;
+    let owner = owner.expect("no fault yet");
+    owner.enter(&subscribers::address(), "founder").await;
+
+    let scene = scene.clone();
+    Subscribers::start(&owner, move |_: &str| scene.clone(), rng).await
 }
 
 /// Checks that no address has had two owners, and no slot two writers.

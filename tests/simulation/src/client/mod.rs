@@ -416,6 +416,10 @@ impl Client {
                 if self.probe.is_some() {
                     return self.run_probe(connection, PlatformProbe::compose).await;
                 }
+                // A subscriber only reads.
+                if self.role.peers.is_empty() {
+                    return Ok(());
+                }
                 let message = self.something();
                 self.send_message(connection, message).await
             }
@@ -543,7 +547,7 @@ impl Client {
                 }
             }
             "message" => {
-                let Some((message, of)) = received.attr("id").and_then(Message::read) else {
+                let Some((message, of)) = message_id(received).and_then(Message::read) else {
                     return;
                 };
                 match received.attr("type") {
@@ -599,6 +603,15 @@ impl Client {
             }
             _ => {}
         }
+    }
+}
+
+/// The id of a message. A subscriber's event has another id, and the body inside repeats this one.
+fn message_id(message: &Element) -> Option<&str> {
+    if message.has("urn:xmpp:mucsub:nodes:messages") {
+        message.xml.split_once("<body>")?.1.split('<').next()
+    } else {
+        message.attr("id")
     }
 }
 

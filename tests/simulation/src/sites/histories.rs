@@ -12,9 +12,9 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::checks::{Checks, StoredData};
 use super::colleagues::{self, Colleagues};
 use super::operations::shrink_outboxes;
-use super::plan::{HOMES, NODES, Plan, SiteAct, SiteFault};
+use super::plan::{HOMES, NODES, Plan, SUBSCRIBER_HOMES, SiteAct, SiteFault};
 use super::world::others;
-use super::{Layout, PASSWORD, SITES, SiteId, VERONA, World, account, name, room, simulate};
+use super::{Layout, PASSWORD, SITES, SiteId, User, VERONA, World, account, name, room, simulate};
 use crate::client::connection::{Connection, DisconnectReason};
 use crate::client::{Client, Role};
 use crate::fault::ScheduledFault;
@@ -25,6 +25,7 @@ use crate::oracle::{Oracle, Phase};
 use crate::platform::{self, Platform};
 use crate::rng::Rng;
 use crate::runner::{self, Outcome};
+use crate::subscribers::{self, Subscribers};
 
 /// The time in which clients talk before the first fault.
 const WARM_UP: Duration = Duration::from_secs(3);
@@ -137,7 +138,7 @@ impl Checks {
             roles,
             ..
         } = &*self;
-        self.prepare().await;
+        let subscribers = self.prepare().await;
         let platform = if plan.platform {
             Some(self.start_platform().await)
         } else {
@@ -177,6 +178,7 @@ impl Checks {
         }
         oracle.set_phase(Phase::Rest);
         platform.iter().for_each(Platform::rest);
+        subscribers.iter().for_each(Subscribers::rest);
         self.sites_converge(&colleagues).await;
         for site in SITES {
             runner::look_under_way(&world.site(site), oracle).await;
@@ -193,6 +195,10 @@ impl Checks {
                 .check(&SITES.map(|site| world.site(site).store), oracle)
                 .await;
         }
+        if let Some(subscribers) = subscribers {
+            let home = world.home(&subscribers::address()).unwrap_or(VERONA);
+            subscribers.check(&world.site(home), oracle).await;
+        }
         runner::verdict(
             oracle,
             |invariant, what| plan.demands(invariant, what),
@@ -202,7 +208,7 @@ impl Checks {
     }
 
     /// Creates the accounts with a token and a contact each, and the persistent room.
-    async fn prepare(&self) {
+    async fn prepare(&self) -> Option<Subscribers> {
         let mut users = vec![];
         for (number, home) in HOMES.into_iter().enumerate() {
             users.push(self.world.user(home, &format!("u{number}")).await);
@@ -214,13 +220,19 @@ impl Checks {
         for (one, other) in [(0, 1), (2, 3), (4, 5), (5, 6)] {
             users[one].befriend(&users[other]).await;
         }
+        let mut subscribers = None;
+        if self.plan.has_subscribers {
+            subscribers = Some(self.start_subscribers(&users[0]).await);
+        }
         drop(users);
         colleagues::prepare(&self.world, &mut self.world.rng()).await;
         sleep(Duration::from_secs(1)).await;
+        subscribers
     }
 
-    async fn start_platform(&self) -> Platform {
-        for (user, home) in platform::users().iter().zip(SITES.into_iter().cycle()) {
+    /// Creates these accounts at one site after the other.
+    async fn create_accounts(&self, users: &[String], homes: [SiteId; 3]) {
+        for (user, home) in users.iter().zip(homes.into_iter().cycle()) {
             self.world
                 .create_account(home, user)
                 .await
@@ -229,6 +241,18 @@ impl Checks {
                 .wait_home(&account(user), home, Duration::from_secs(2))
                 .await;
         }
+    }
+
+    async fn start_subscribers(&self, owner: &User) -> Subscribers {
+        self.create_accounts(&subscribers::users(), SUBSCRIBER_HOMES)
+            .await;
+        let world = self.world.clone();
+        let locate = move |address: &str| world.site(world.home(address).unwrap_or(VERONA));
+        Subscribers::start(owner, locate, &mut self.world.rng()).await
+    }
+
+    async fn start_platform(&self) -> Platform {
+        self.create_accounts(&platform::users(), SITES).await;
         Platform::start(
             &SITES.map(|site| self.world.site(site)),
             None,

@@ -9,12 +9,14 @@ use super::{MANTUA, PADUA, SITES, SiteId, VERONA, account, room};
 use crate::fault::{self, Fault};
 use crate::invariant::{FaultTolerance, Invariant};
 use crate::rng::Rng;
-use crate::runner;
+use crate::{runner, subscribers};
 
 /// The number of nodes of each site.
 pub(super) const NODES: [usize; 3] = [3, 2, 1];
 /// The first home of each account `u0`, `u1` and so on. The last account logs in only at the end.
 pub(super) const HOMES: [SiteId; 7] = [VERONA, MANTUA, PADUA, VERONA, MANTUA, PADUA, MANTUA];
+/// The first home of each subscriber.
+pub(super) const SUBSCRIBER_HOMES: [SiteId; 3] = [MANTUA, VERONA, PADUA];
 
 /// A fault or an operation that concerns sites.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -67,6 +69,9 @@ pub struct Plan {
     /// The history has a wall, a journal and lists of conversations, unless it has a recovery
     /// or small outboxes.
     pub platform: bool,
+    /// The room `r0` has subscribers at all sites. Not with a recovery, which loses messages, and
+    /// not without faults, when a body must cross each link only once.
+    pub has_subscribers: bool,
 }
 
 impl Plan {
@@ -95,12 +100,12 @@ impl Plan {
                     },
                 ]
             }
-            7 => vec![account_move(rng), room_move(rng)],
+            7 => vec![account_move(rng), room_move(rng), subscriber_move(rng)],
             8 => {
-                let operation = if rng.one_in(2) {
-                    account_move(rng)
-                } else {
-                    room_move(rng)
+                let operation = match rng.below(3) {
+                    0 => account_move(rng),
+                    1 => room_move(rng),
+                    _ => subscriber_move(rng),
                 };
                 vec![
                     operation,
@@ -141,6 +146,7 @@ impl Plan {
             small_outboxes: seed % 20 == 2,
             two_versions: false,
             platform: seed % 11 == 10,
+            has_subscribers: !matches!(seed % 10, 0 | 9),
         }
     }
 
@@ -294,6 +300,12 @@ fn inner_fault(site: SiteId, rng: &mut Rng) -> SiteFault {
 fn account_move(rng: &mut Rng) -> SiteFault {
     let client = rng.below(HOMES.len());
     SiteFault::Move(account(&format!("u{client}")), another(HOMES[client], rng))
+}
+
+fn subscriber_move(rng: &mut Rng) -> SiteFault {
+    let index = rng.below(SUBSCRIBER_HOMES.len());
+    let address = account(&subscribers::users()[index]);
+    SiteFault::Move(address, another(SUBSCRIBER_HOMES[index], rng))
 }
 
 /// The room `r0` has its first home at the primary site.

@@ -14,6 +14,7 @@ mod recovery;
 mod shared;
 mod sleep;
 mod steps;
+mod subscribers;
 mod trust;
 
 use std::time::Duration;
