@@ -397,8 +397,8 @@ impl<M: EntityKind> EntityActor<M> {
 
     /// Whether an input can wait for a room or for an archive. Then its sender must wait, too.
     fn can_wait(&self, input: &Input) -> bool {
-        let is_archived =
-            self.context.options.load().archive != Preference::Never || self.writes.is_some();
+        let is_archived = self.context.options.load().account_preference() != Preference::Never
+            || self.writes.is_some();
         input::is_groupchat(input)
             || is_archived
                 && input::stanza(input).is_some_and(|it| classify(it).is_for_account_archive())

@@ -256,6 +256,7 @@ impl Config {
                 sasl_iterations: sections.auth.iterations,
                 token_days_max: sections.auth.token_days_max,
                 archive: sections.archive.default,
+                account_archive: sections.archive.accounts,
                 archive_days_max: sections.archive.days_max,
                 archive_messages_max: sections.archive.messages_max,
                 archive_bytes_max: sections.archive.bytes_max,

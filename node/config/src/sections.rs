@@ -96,6 +96,8 @@ muster_proto::with_defaults! {
     pub struct Archive {
         /// The archiving preference of accounts that have not set their own.
         pub default: Preference,
+        /// Replaces `default` for accounts, and leaves the archives of rooms as they are.
+        pub accounts: Option<Preference>,
         /// The number of days after which archived messages are removed; 0: never.
         pub days_max: u64 = 0,
         /// The approximate maximum number of messages in an archive; 0: no limit. The

@@ -46,8 +46,10 @@ crate::with_defaults! {
         pub sasl_iterations: u32 = crate::model::sasl::ITERATIONS,
         /// The lifetime of a login token in days (XEP-0484); 0: no tokens are issued.
         pub token_days_max: u64 = 30,
-        /// Which messages accounts archive unless their users say otherwise (XEP-0441).
+        /// The default of archives. With `Never`, rooms keep only their recent history.
         pub archive: Preference = Preference::Always,
+        /// The default of accounts, if it differs: see [`Options::account_preference`].
+        pub account_archive: Option<Preference>,
         /// The age in days at which archived messages are removed; 0: no limit.
         pub archive_days_max: u64 = 0,
         /// The approximate number of messages that an archive keeps; 0: no limit.
@@ -298,6 +300,11 @@ impl Limits {
 }
 
 impl Options {
+    /// Which messages accounts archive unless their users say otherwise (XEP-0441).
+    pub fn account_preference(&self) -> Preference {
+        self.account_archive.unwrap_or(self.archive)
+    }
+
     /// The component with this domain name.
     pub fn component(&self, name: &str) -> Option<&Component> {
         self.components

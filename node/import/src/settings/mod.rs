@@ -3,7 +3,6 @@
 //! Two rules hold in all parts. A value of the file is printed only if it has the form of a name,
 //! an address or a number, so no secret is. And a setting is never more open than the old server:
 //! if Muster cannot express a restriction, it gets the stricter value and the list gets a line.
-//! The exception is `archive.default`, whose strictest value would delete data.
 
 mod domains;
 mod host;

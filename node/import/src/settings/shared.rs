@@ -127,17 +127,14 @@ fn propose_word(
 fn archive<'a>(out: &mut Conversion<'a>, host: &'a Host) {
     let mam = host.module("mod_mam");
     let default = mam.and_then(|it| it.get("default").text());
-    let mut words = &["never", "roster", "always"][..];
-    // In Muster, "never" also deletes the archives of rooms, on all hosts.
-    if out.hosts.iter().any(|it| it.module("mod_mam").is_some()) {
-        words = &words[1..];
-        if !matches!(default, Some("roster" | "always")) {
-            let text = "Chats had no archive by default. Muster archives those with contacts, unless a user turns that off, \
-                        because archive.default = \"never\" would also delete the archives of rooms.";
-            out.note(host, "mod_mam.default", text);
-        }
+    // `archive.default = "never"` would delete the archives of rooms, on all hosts.
+    let has_archives = out.hosts.iter().any(|it| it.module("mod_mam").is_some());
+    let key = if has_archives { "accounts" } else { "default" };
+    let words = ["never", "roster", "always"];
+    propose_word(out, ("archive", key), &words, default);
+    if has_archives {
+        out.propose("archive", "default", 0, "always");
     }
-    propose_word(out, ("archive", "default"), words, default);
 
     if mam.is_none() {
         out.note(

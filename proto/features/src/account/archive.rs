@@ -253,7 +253,7 @@ fn should_archive(cx: &Cx<'_, '_>, peer: Option<&Jid>) -> bool {
     };
     match preferences
         .and_then(|preferences| preferences.default)
-        .unwrap_or(cx.step.options.archive)
+        .unwrap_or(cx.step.options.account_preference())
     {
         _ if lists(|preferences| &preferences.never) => false,
         _ if lists(|preferences| &preferences.always) => true,
@@ -286,7 +286,11 @@ fn preferences(session: &Session, env: &Env<'_>) -> Element {
     el("prefs", ns::MAM)
         .with(
             "default",
-            name(preferences.default.unwrap_or(env.options.archive)),
+            name(
+                preferences
+                    .default
+                    .unwrap_or(env.options.account_preference()),
+            ),
         )
         .child(list("always", &preferences.always))
         .child(list("never", &preferences.never))

@@ -140,7 +140,7 @@ fn the_configuration_of_an_app_becomes_settings_and_a_list_of_differences() {
         ("/rooms/allow_subscription", json!(true)),
         ("/rooms/public", json!(false)),
         ("/rooms/moderated", json!(false)),
-        ("/archive/default", json!("always")),
+        ("/archive/accounts", json!("always")),
         ("/upload/file_bytes_max", json!(5_000_000)),
         ("/calls/servers", json!(["turns:turn.example:443"])),
         ("/federation/deny", json!(["spam.example"])),
@@ -258,7 +258,7 @@ fn no_setting_is_more_open_than_the_old_server() {
     assert_eq!(settings["listener"][0]["address"], "127.0.0.1:5280");
     assert_eq!(settings["domain"][0]["registration"], false);
     assert_eq!(settings["rooms"]["public"], false);
-    assert_eq!(settings["archive"]["default"], "roster");
+    assert_eq!(settings["archive"]["accounts"], "never");
 }
 
 #[test]
@@ -280,20 +280,26 @@ fn each_restriction_of_the_room_service_is_listed() {
 }
 
 #[test]
-fn the_settings_keep_the_archives_of_rooms() {
+fn the_settings_archive_the_same_chats_and_keep_the_archives_of_rooms() {
+    let only_chats = |word: &str| json!({"default": "always", "accounts": word});
     for (old, wanted) in [
-        ("modules: {mod_muc: {}, mod_mam: {}}", "roster"),
-        ("modules: {mod_mam: {default: never}}", "roster"),
+        ("modules: {mod_muc: {}, mod_mam: {}}", only_chats("never")),
+        ("modules: {mod_mam: {default: never}}", only_chats("never")),
         (
-            "host_config: {b.example: {modules: {mod_mam: {}}}}",
-            "roster",
+            "host_config: {b.example: {modules: {mod_mam: {default: always}}}}",
+            only_chats("never"),
         ),
-        ("modules: {mod_mam: {default: always}}", "always"),
-        ("modules: {mod_muc: {}}", "never"),
+        (
+            "modules: {mod_mam: {default: roster}}",
+            only_chats("roster"),
+        ),
+        (
+            "modules: {mod_mam: {default: always}}",
+            only_chats("always"),
+        ),
+        ("modules: {mod_muc: {}}", json!({"default": "never"})),
     ] {
-        let (printed, settings) = settings_of(old);
-        assert_eq!(settings["archive"]["default"], wanted, "{old}");
-        assert_eq!(printed.contains("- mod_mam.default: "), wanted == "roster");
+        assert_eq!(settings_of(old).1["archive"], wanted, "{old}");
     }
 }
 
