@@ -24,7 +24,6 @@ KNOWN = [
     ("has no text and no element jabber:x:conference", "invites$", r" body\(.\S+ invite[^)]*\).\)| x\(jid=\w+@conference[^)]*\)| id=app-invitation| reason\('Invited by[^)]*\)| role=none"),
     ("names the inviter by the nickname", "invites$", r"(?<=invite\()from=\S+"),
     ("each occupant can invite others", "^(plain|locked|moderated): ben invites$", ".+"),
-    ("each occupant can list the members", r"^public: \w+ lists the members$", ".+"),
     ("another error condition", "^(node .* for (ben|eve)|last seen for eve|private: (a banned user joins|ben invites))$", r"(?<=error=)[a-z-]+"),
     ("gets a number of messages", "push for", r"(?<=notification\().*(?= publish-options)"),
     ("gets a number of messages", "push with", r" field\(var=message-count value\('\d+'\)\)"),

@@ -25,6 +25,7 @@ NEW_MESSAGES = 1000
 SECONDS_MAX = 60
 # The start of each table shows the schema, and the newest messages identify the database.
 CONSTANT_ROWS_MAX = 10_000
+DELETED_MESSAGES = 100
 PASSWORD = "s3cret"
 
 
@@ -173,7 +174,7 @@ def messages(first, last, accounts):
 
 
 def later_runs(server, binary, accounts, sizes):
-    """The time and the rows of a run with 1,000 new messages, as the archive grows to each size."""
+    """The time and the rows of a run with 1,000 new messages, as the archive grows to each size. Its deleted messages lie in all parts."""
     schema = (server.root / "usr/share/ejabberd/sql/mysql.sql").read_text()
     keys = ", ".join(f"'{key}'" for key in KEYS)
     server.sql(
@@ -183,16 +184,16 @@ def later_runs(server, binary, accounts, sizes):
     )
     muster = Muster(binary, server.directory / "bench", "bench.example")
 
-    def run(name, new):
+    def run(name, new, removed):
         server.rows_read()
         start = time.monotonic()
         counts = muster.imports(server.url("bench"))["counts"]["archived"]
         seconds, rows = time.monotonic() - start, server.rows_read()
-        print(f"{name}: {new:,} new messages, {seconds:.1f} s, {rows:,} rows of the archive read", flush=True)
-        assert (counts["new"], counts["unchanged"]) == (new, 0), counts
+        print(f"{name}: {new:,} new and {removed} deleted messages, {seconds:.1f} s, {rows:,} rows or index entries read", flush=True)
+        assert (counts["new"], counts["unchanged"], counts["removed"]) == (new, 0, removed), counts
         return seconds, rows
 
-    stored = 0
+    stored = deleted = 0
     for size in sizes:
         # The transaction of one message stays open during the long run.
         late = server.client()
@@ -202,14 +203,20 @@ def later_runs(server, binary, accounts, sizes):
         old = size - NEW_MESSAGES
         for first in range(stored + 1, old + 1, 500_000):
             server.sql(messages(first, min(first + 499_999, old), accounts))
-        run("long run", old - stored)
+        run("long run", old - stored, 0)
 
         late.communicate(b"COMMIT;")
         server.sql(messages(old + 1, size - 1, accounts))
-        seconds, rows = run(f"last run at {size:,} messages", NEW_MESSAGES)
-        assert seconds < SECONDS_MAX and rows < NEW_MESSAGES + CONSTANT_ROWS_MAX
-        # The index has a field for each message, and one for each archive.
-        assert muster.count("archive-ids") == size + accounts
+        numbers = [stored + (old - stored) * (it + 1) // DELETED_MESSAGES - it for it in range(DELETED_MESSAGES)]
+        times = ", ".join(str(1790000000000000 + number * 10000) for number in numbers)
+        server.sql(f"DELETE FROM bench.archive WHERE timestamp IN ({times})")
+        deleted += DELETED_MESSAGES
+        seconds, rows = run(f"last run at {size:,} messages", NEW_MESSAGES, DELETED_MESSAGES)
+        # The database sums up one index, and then reads the ids of the archives that have lost messages.
+        ids_max = size + 2 * DELETED_MESSAGES * (size // accounts + 5)
+        assert seconds < SECONDS_MAX and rows < NEW_MESSAGES + CONSTANT_ROWS_MAX + ids_max
+        # The index has a field for each message, and two for each archive.
+        assert muster.count("archive-ids") == size - deleted + 2 * accounts
         stored = size
 
 

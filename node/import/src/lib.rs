@@ -36,7 +36,7 @@ use std::path::{Path, PathBuf};
 pub use model::*;
 pub use records::Records;
 pub use source::Source;
-pub use sql::{Checkpoint, Checkpoints, Coverage, Scope};
+pub use sql::{Checkpoint, Checkpoints, Coverage, Margins, Scope, Summary};
 
 /// The operator's options for a source.
 #[derive(Clone, Debug, Default)]

@@ -115,8 +115,10 @@ pub enum Damage {
     /// None that a user would miss, such as a cache or the leftovers of a deleted account.
     None,
     /// That of this owner, named as in [`Self::Of`]. But no import removes data of this kind, such
-    /// as archived messages.
+    /// as Prosody's archived messages.
     Lost(String),
+    /// The archive of this owner in ejabberd, named as in [`Self::Of`]. An empty name stands for any.
+    Archive(String),
     /// As [`Self::Lost`], for some accounts or rooms of this domain or service.
     LostAt(String),
     /// That of the account, room, group or service with this address, or of this name in any
@@ -140,7 +142,12 @@ impl Damage {
         Self::Lost(owner_text(owner))
     }
 
-    /// The same for the accounts or rooms of a host. An empty name stands for any host.
+    /// The same for an archive of ejabberd.
+    pub fn archive(owner: &str) -> Self {
+        Self::Archive(owner_text(owner))
+    }
+
+    /// As [`Self::lost`], for the accounts or rooms of a host. An empty name stands for any host.
     pub fn lost_at(host: &str) -> Self {
         match host {
             "" => Self::lost(""),

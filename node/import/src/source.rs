@@ -113,7 +113,7 @@ impl Source {
         scope: &Scope,
         progress: &mut dyn FnMut(Progress),
     ) -> Result<Records, Error> {
-        let has_only_archives = matches!(scope, Scope::Archives { .. });
+        let has_only_archives = !matches!(scope, Scope::Since(_));
         let Self {
             format,
             location,

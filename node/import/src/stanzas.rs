@@ -4,9 +4,8 @@ use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
 use crate::account::filled;
-use crate::collector::skipped;
 use crate::input::Parsed;
-use crate::model::{Address, Archived, Damage, Form, Offline, Record, Request};
+use crate::model::{Address, Archived, Form, Offline, Record, Request};
 use crate::xml::{Child, Element};
 
 /// A time of XEP-0082, in microseconds.
@@ -66,13 +65,6 @@ pub fn in_room(mut archived: Archived, nick: Option<&str>) -> Parsed<Record> {
 pub fn offline(owner: Address, time: Option<i64>, mut message: Element) -> Parsed<Record> {
     if message.name != "message" {
         return Err("It is not a message.");
-    }
-    // With `use_mam_for_storage`, ejabberd only notes when the user has left.
-    if message.attribute("id") == Some("ActivityMarker")
-        && message.attribute("type") == Some("error")
-    {
-        let reason = "ejabberd keeps them only in the archive. Apps find them there, and get no offline delivery.";
-        return Ok(skipped(Damage::None, "waiting messages", owner, reason));
     }
 
     let is_delay = |it: &Element| it.name == "delay" && &*it.ns == "urn:xmpp:delay";

@@ -165,7 +165,7 @@ impl Subscription {
 }
 
 /// The wrapper of a payload, which is XML with its namespace. It has no receiver yet.
-pub(crate) fn wrap(room: &BareJid, node: Node, id: &str, payload: &[u8]) -> Stanza {
+pub fn wrap(room: &BareJid, node: Node, id: &str, payload: &[u8]) -> Stanza {
     let mut xml = Vec::with_capacity(payload.len() + 192);
     xml.extend_from_slice(b"<event xmlns='http://jabber.org/protocol/pubsub#event'><items");
     writer::attribute("node", &node.name(), &mut xml);
@@ -184,7 +184,7 @@ pub(crate) fn wrap(room: &BareJid, node: Node, id: &str, payload: &[u8]) -> Stan
 }
 
 /// The result of [`wrap`] for one subscriber, whom the stanza inside names too.
-pub(crate) fn addressed(wrapper: &Stanza, user: &BareJid) -> Stanza {
+pub fn addressed(wrapper: &Stanza, user: &BareJid) -> Stanza {
     let mut addressed = wrapper.clone().with_to(user.clone());
 
     // The payload follows the tags of the event, the items and the item.

@@ -74,7 +74,7 @@ fn last_seen(owner: &Address, seconds: i64, status: String, out: &mut Collector<
 /// The damage of a bad record in a table. `owner` is the address or the name that the record shows.
 pub fn table_damage(table: &str, owner: Option<&str>) -> Damage {
     match (table, owner) {
-        ("archive" | "archive_msg", _) => Damage::lost(owner.unwrap_or_default()),
+        ("archive" | "archive_msg", _) => Damage::archive(owner.unwrap_or_default()),
         // These records show a member or an option, but belong to a group or a node.
         ("sr_user" | "pubsub_node_option", Some(_)) => Damage::UnknownOwner,
         ("privacy", None) => Damage::UnknownOwner,

@@ -314,14 +314,18 @@ fn credentials(row: &Row<'_>) -> Parsed<Part> {
     )
 }
 
-fn archived(row: &Row<'_>, owner: Address, out: &mut Collector<'_>) -> Parsed<()> {
+/// The account or the room for the user of a row of `archive`, and whether it is a room.
+pub fn archive_owner(user: Address) -> (Address, bool) {
     // A room has its whole address in the column `username`.
-    let is_room = owner.name.contains('@');
-    let owner = if is_room {
-        Address::of(&owner.name)
+    if user.name.contains('@') {
+        (Address::of(&user.name), true)
     } else {
-        owner
-    };
+        (user, false)
+    }
+}
+
+fn archived(row: &Row<'_>, owner: Address, out: &mut Collector<'_>) -> Parsed<()> {
+    let (owner, is_room) = archive_owner(owner);
 
     let xml = match row.bytes("xml") {
         Some(bytes @ [compressed::MARK, ..]) => {

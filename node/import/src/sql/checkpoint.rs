@@ -4,11 +4,12 @@
 //! [`Checkpoint`] has not only the highest id, but also the gaps below it. Digests of the newest
 //! rows show whether the database still is the one that was read.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::ControlFlow;
 
 use serde::{Deserialize, Serialize};
 
+use super::summaries::{Margins, Summary};
 use super::{Connection, Event, Position, Row, literal, quoted};
 use crate::collector::Collector;
 use crate::model::{Address, Origin};
@@ -73,6 +74,8 @@ pub enum Scope {
         excerpts: BTreeMap<String, BTreeSet<Partition>>,
         /// The addresses, each with whether it is a room.
         owners: Vec<(Address, bool)>,
+        /// If set, the read returns no message, but only [`Coverage::ids`] within these margins.
+        ids_within: Option<Margins>,
     },
 }
 
@@ -83,6 +86,11 @@ pub struct Coverage {
     pub checkpoints: Checkpoints,
     /// The databases whose older messages were not read, each with its partitions.
     pub excerpts: BTreeMap<String, BTreeSet<Partition>>,
+    /// The whole archives in those databases, if they are ejabberd's. A collation can add an
+    /// archive to that of a similar name.
+    pub summaries: HashMap<Address, Summary>,
+    /// The ids of messages that [`Scope::Archives`] has asked for.
+    pub ids: HashMap<Address, Vec<u64>>,
     /// Warnings about the databases, for the operator.
     pub warnings: Vec<String>,
 }
@@ -164,6 +172,31 @@ impl Layout {
                 self.within(upper)
             ),
         }
+    }
+
+    /// The conditions that select the messages of some accounts and rooms.
+    pub fn of_owners(
+        &self,
+        partitions: &BTreeSet<Partition>,
+        owners: &[(Address, bool)],
+    ) -> Vec<String> {
+        let mut conditions = Vec::new();
+        for partition in partitions {
+            let name = |(owner, is_room): &(Address, bool)| (self.name)(partition, owner, *is_room);
+            let names = BTreeSet::from_iter(owners.iter().filter_map(name));
+            let names = Vec::from_iter(names.iter().map(|it| literal(it)));
+            let equal = |(column, value): (&String, &String)| {
+                format!("{} = {} AND ", quoted(column), literal(value))
+            };
+            let prefix = String::from_iter(partition.iter().map(equal));
+
+            conditions.extend(
+                names.chunks(LIST_MAX).map(|names| {
+                    format!("{prefix}{} IN ({})", quoted(self.owner), names.join(","))
+                }),
+            );
+        }
+        conditions
     }
 
     /// The condition for these ids.
@@ -319,26 +352,12 @@ impl<'a> MessageTable<'a> {
         out: &mut Collector<'_>,
         sink: Sink<'_>,
     ) -> Result<(), Error> {
-        let layout = self.layout;
-        for partition in partitions {
-            let name =
-                |(owner, is_room): &(Address, bool)| (layout.name)(partition, owner, *is_room);
-            let names = BTreeSet::from_iter(owners.iter().filter_map(name));
-            let names = Vec::from_iter(names.iter().map(|it| literal(it)));
-            let equal = |(column, value): (&String, &String)| {
-                format!("{} = {} AND ", quoted(column), literal(value))
-            };
-            let prefix = String::from_iter(partition.iter().map(equal));
-
-            let conditions =
-                Vec::from_iter(names.chunks(LIST_MAX).map(|names| {
-                    format!("{prefix}{} IN ({})", quoted(layout.owner), names.join(","))
-                }));
-            if !self.scan(&conditions, false, out, sink, &mut |_, _| {})? {
-                return Err(Error(format!("{} is damaged.", self.location)));
-            }
+        let conditions = self.layout.of_owners(partitions, owners);
+        if self.scan(&conditions, false, out, sink, &mut |_, _| {})? {
+            Ok(())
+        } else {
+            Err(Error(format!("{} is damaged.", self.location)))
         }
-        Ok(())
     }
 
     /// The checkpoint with those anchors that the table still has. `None`: the table has none of

@@ -7,6 +7,7 @@ mod mysql;
 mod postgres;
 mod server;
 mod sqlite;
+mod summaries;
 
 use std::borrow::Cow;
 use std::fmt;
@@ -16,8 +17,10 @@ use std::path::{Path, PathBuf};
 pub use checkpoint::{Checkpoint, Checkpoints, Coverage, Scope};
 pub use dump::is_dump;
 pub use server::is_url;
+pub use summaries::{Margins, Summary};
 
 use self::checkpoint::{Layout, MessageTable};
+use self::summaries::ArchiveIndex;
 use crate::collector::Collector;
 use crate::input::{self, Parsed, RECORD_BYTES_MAX, TOO_LARGE, utf8};
 use crate::{Damage, Error, ejabberd, prosody};
@@ -386,12 +389,21 @@ impl Database {
 
         let checkpoints = match scope {
             Scope::Since(checkpoints) => checkpoints,
-            Scope::Archives { excerpts, owners } => {
+            Scope::Archives {
+                excerpts,
+                owners,
+                ids_within,
+            } => {
                 let (Some((name, layout)), Some(partitions)) =
                     (&messages, excerpts.get(&self.location))
                 else {
                     return Ok(());
                 };
+                if let Some(margins) = ids_within {
+                    let conditions = layout.of_owners(partitions, owners);
+                    let index = ArchiveIndex::new(&mut *connection, name, partitions, domain);
+                    return index.read_ids(&conditions, *margins, &mut out.coverage.ids);
+                }
                 let mut table = MessageTable::new(&mut *connection, &self.location, name, layout);
                 return table.read_archives(partitions, owners, out, &mut visit);
             }
@@ -427,6 +439,12 @@ impl Database {
         if let Some((name, layout)) = &messages {
             let mut table = MessageTable::new(&mut *connection, &self.location, name, layout);
             table.read_since(checkpoints.get(&self.location), out, &mut visit)?;
+
+            let excerpt = out.coverage.excerpts.get(&self.location);
+            if let Some(partitions) = excerpt.filter(|_| name.eq_ignore_ascii_case("archive")) {
+                let index = ArchiveIndex::new(&mut *connection, name, partitions, domain);
+                index.summarise(&mut out.coverage.summaries)?;
+            }
         }
         tables
             .iter()

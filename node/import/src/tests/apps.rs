@@ -224,13 +224,3 @@ fn a_registration_of_prosody_keeps_its_key_and_its_filters_also_in_sql() {
          <room jid='hall@rooms.a.example' allow='mentioned' nick='Ada'/></groupchat></enable>"
     );
 }
-
-#[test]
-fn the_marker_of_a_logout_is_no_offline_message() {
-    let contents = of_sql(
-        r#"INSERT INTO spool (username, server_host, xml, seq) VALUES ('ada', 'a.example', '<message id="ActivityMarker" type="error"/>', 1);"#,
-    );
-
-    assert!(all!(contents, Offline).is_empty());
-    contents.assert_skipped(&["only in the archive"]);
-}

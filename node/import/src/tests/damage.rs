@@ -60,8 +60,8 @@ fn a_bad_row_protects_its_user_or_everybody() {
             "pubsub_node_option (name) VALUES ('x')",
             Damage::UnknownOwner,
         ),
-        ("archive (username) VALUES ('ada')", Damage::lost("ada")),
-        ("archive (username) VALUES ('ada', 1)", Damage::lost("")),
+        ("archive (username) VALUES ('ada')", Damage::archive("ada")),
+        ("archive (username) VALUES ('ada', 1)", Damage::archive("")),
     ] {
         let dump = format!("{user}\nINSERT INTO {row};\n");
         assert_damage("a.example.sql", &dump, expected);
@@ -74,7 +74,7 @@ fn a_bad_term_protects_its_owner_or_everybody() {
     for (table, key, expected) in [
         ("roster", key, Damage::of(ADA)),
         ("roster", "1", Damage::Unknown),
-        ("archive_msg", key, Damage::lost(ADA)),
+        ("archive_msg", key, Damage::archive(ADA)),
     ] {
         let dump = format!("{{tables,[]}}.\n{{{table},{key}}}.\n");
         assert_damage("dump", &dump, expected);

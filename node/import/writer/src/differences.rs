@@ -9,7 +9,6 @@ const COMMON: &[&str] = &[
     "The history that a joining user gets lacks the real addresses of its authors. The room's archive has them.",
     "An invitation through a room has no text and no element jabber:x:conference.",
     "In an anonymous room, an invitation names the inviter by the nickname.",
-    "In a room that shows real addresses, each occupant can list the members.",
     "Some refusals have another error condition, such as forbidden in place of not-allowed.",
     "A push gateway gets a number of messages. Unless you trust it, the text is always \"New message\".",
 ];

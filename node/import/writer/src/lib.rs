@@ -17,6 +17,7 @@ mod cancellation;
 mod choice;
 mod contacts;
 mod convert;
+mod deleted_messages;
 mod differences;
 mod entries;
 mod files;
@@ -41,6 +42,7 @@ mod spool;
 mod store;
 mod subscriptions;
 mod tombstones;
+mod waiting_messages;
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -174,6 +176,8 @@ struct Owner {
     /// The contacts, subscription requests and push registrations of an account, which are
     /// converted when all accounts are known.
     contacts: Option<spool::Position>,
+    /// The offline messages of an account, if its archive can have further waiting messages.
+    offline: Option<spool::Position>,
     /// The secret of a room, and whether the room is anonymous.
     room: Option<(Box<str>, bool)>,
 }
@@ -220,6 +224,7 @@ struct Import<'a> {
     /// The key for digests of plain passwords.
     secret: [u8; 32],
     subscriptions: RefCell<subscriptions::Subscriptions>,
+    inventory: RefCell<deleted_messages::Inventory>,
     /// The features, which decide about their settings of rooms.
     features: Features,
     /// Some hosts of push registrations that Muster may not reach.
@@ -267,6 +272,7 @@ pub async fn run(
         upload_bytes: RefCell::default(),
         secret,
         subscriptions: RefCell::default(),
+        inventory: RefCell::default(),
         features: Features::new(muster_features::all()),
         unknown_app_servers: RefCell::default(),
     };
@@ -326,6 +332,7 @@ impl Import<'_> {
 
             if let Some(Part::Archive(_)) = parts.first() {
                 resumption.withhold(&mut parts).await?;
+                self.note_message_ids(&parts)?;
                 // The store writes the messages of the chunk before, which this
                 // chunk does not read.
                 try_join(self.target.flush(), archives.import(self, parts)).await?;
@@ -347,6 +354,7 @@ impl Import<'_> {
         }
 
         archives.finish(self);
+        self.remove_deleted_messages(&mut reader, &coverage).await?;
         self.merge_open_sections().await?;
         self.remove_missing().await?;
         self.merge_contacts().await?;
@@ -515,24 +523,30 @@ impl Import<'_> {
         Ok(())
     }
 
-    /// Merges the nodes and offline messages of the accounts for which the source has none.
+    /// Merges the nodes and offline messages of the accounts for which the source has none, and the
+    /// offline messages that have waited for the archives.
     async fn merge_open_sections(&self) -> Result {
         let is_open = |owner: &Owner| owner.has_open_nodes || owner.has_open_offline;
-        let open: Vec<_> = self
+        let (with_messages, others): (Vec<_>, Vec<_>) = self
             .owners
             .borrow()
             .iter()
             .filter(|it| is_open(it.1))
             .map(|it| it.0.clone())
-            .collect();
-        for accounts in open.chunks(CONCURRENT_MAX) {
+            .partition(|it| self.owner(it).is_some_and(|owner| owner.offline.is_some()));
+
+        // The messages of each account in a chunk are in memory.
+        let few = with_messages.chunks(CONCURRENT_BESIDE_NODES_MAX);
+        for accounts in others.chunks(CONCURRENT_MAX).chain(few) {
             let merge = async |account| {
                 let owner = self.owner(account).unwrap_or_default();
                 if owner.has_open_nodes {
                     self.account_nodes(account, &owner, vec![]).await?;
                 }
                 if owner.has_open_offline {
-                    self.account_offline(account, &owner, vec![]).await
+                    let stored = self.spool.borrow().read(owner.offline)?;
+                    let messages = self.with_archived_messages(account, stored).await?;
+                    self.account_offline(account, &owner, messages).await
                 } else {
                     Ok(())
                 }
@@ -547,6 +561,10 @@ impl Import<'_> {
         let is_loss = match &skipped.damage {
             Damage::None => false,
             Damage::Lost(owner) => self.may_include(owner),
+            Damage::Archive(owner) => {
+                self.inventory.borrow_mut().damaged.insert(owner.clone());
+                self.may_include(owner)
+            }
             Damage::LostAt(host) => self.may_include_host(host),
             Damage::Of(owner) => {
                 self.damaged.borrow_mut().insert(owner.clone());

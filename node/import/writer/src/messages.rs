@@ -16,14 +16,17 @@ use muster_proto::options::HostKind;
 use muster_proto::room::import::ImportedRoom;
 use muster_proto::session::offline::{OFFLINE, WAITING};
 use muster_proto::stanza::{self, Facts, MessageType};
-use muster_proto::store::Write;
+use muster_proto::store::{Log, Write};
 use muster_proto::xml::{Build, el};
 use muster_proto::{Stanza, datetime, ns};
 
+use super::deleted_messages::{Checksum, SUM};
+use super::differences::OldServer;
 use super::ledger::{self, Units};
 use super::parts::Part;
 use super::report::{Kind, Outcome};
 use super::retractions::Retraction;
+use super::waiting_messages::{self, Absence};
 use super::{Import, Owner, Result, convert};
 
 /// The field of the index with the highest imported id. No id of a message has a line feed.
@@ -34,7 +37,7 @@ const STEP: u64 = 16;
 /// The number of old ids of one archive among which duplicates are found.
 const SEEN_MAX: usize = 1 << 22;
 /// The number of writes of one archive that take effect together. A message has two.
-const BATCH_WRITES_MAX: usize = 250;
+pub(super) const BATCH_WRITES_MAX: usize = 250;
 
 type Index = BTreeMap<String, (u64, u64)>;
 
@@ -57,6 +60,8 @@ struct Archive {
     has_dates: bool,
     /// The highest id that earlier runs have written. `None`: it is not read yet.
     imported_last: Option<u64>,
+    /// `None`: it is not read yet, or version 0.1.0 has begun the archive.
+    checksum: Option<Checksum>,
     /// The id of the previous message, and the highest id.
     previous: u64,
     highest: u64,
@@ -66,6 +71,20 @@ struct Archive {
     size: (u64, u64, u64),
     /// The new retractions of the present chunk, if an earlier run can have imported their messages.
     retractions: Vec<Retraction>,
+}
+
+/// The kind of the messages in the archive of a room or of an account.
+pub(super) fn kind_of(is_room: bool) -> Kind {
+    if is_room {
+        Kind::RoomMessage
+    } else {
+        Kind::Archived
+    }
+}
+
+/// The table of that archive.
+pub(super) fn log_of(is_room: bool) -> Log<Stanza> {
+    if is_room { HISTORY } else { ARCHIVE }
 }
 
 /// Whether the read has left out the messages of earlier runs.
@@ -133,8 +152,12 @@ impl Archives {
             if !tombstones.is_empty() {
                 import
                     .report
-                    .count(Archive::kind(is_room), Outcome::Changed, tombstones.len());
+                    .count(kind_of(is_room), Outcome::Changed, tombstones.len());
                 batches.insert(0, tombstones);
+            }
+            if let Some(checksum) = archive.checksum.filter(|_| import.settings.is_dry_run) {
+                let unwritten = &mut import.inventory.borrow_mut().unwritten;
+                unwritten.insert(archive.owner.clone(), checksum);
             }
             changed.extend((!batches.is_empty()).then(|| (archive.owner.clone(), batches)));
             self.check_limits(import);
@@ -200,14 +223,6 @@ impl Archives {
 }
 
 impl Archive {
-    fn kind(is_room: bool) -> Kind {
-        if is_room {
-            Kind::RoomMessage
-        } else {
-            Kind::Archived
-        }
-    }
-
     fn begin(import: &Import<'_>, messages: &[Archived]) -> Option<Self> {
         let Archived {
             owner: source,
@@ -219,7 +234,7 @@ impl Archive {
         } else {
             HostKind::Users
         };
-        let (owner, known) = import.owner_of(source, host, Self::kind(*is_room), messages.len())?;
+        let (owner, known) = import.owner_of(source, host, kind_of(*is_room), messages.len())?;
         let room = known.room.map(|(secret, is_anonymous)| {
             (ImportedRoom::new(owner.clone(), &secret), is_anonymous)
         });
@@ -232,6 +247,7 @@ impl Archive {
             owner,
             room,
             imported_last,
+            checksum: None,
             previous: 0,
             highest: 0,
             seen: HashSet::new(),
@@ -264,8 +280,10 @@ impl Archive {
         if self.imported_last == Some(0) {
             return Ok(Index::new());
         }
-        let select =
-            ARCHIVE_IDS.get_many(&self.owner, names.iter().map(String::as_str).chain([LAST]));
+        let select = ARCHIVE_IDS.get_many(
+            &self.owner,
+            names.iter().map(String::as_str).chain([LAST, SUM]),
+        );
         import.target.read(select.map(Index::from_iter)).await
     }
 
@@ -281,13 +299,11 @@ impl Archive {
         let imported_last = *self
             .imported_last
             .get_or_insert_with(|| read(LAST).map_or(0, |(id, _)| id));
-        let kind = Self::kind(self.room.is_some());
+        let empty = (imported_last == 0).then(|| Checksum::new(import));
+        self.checksum = self.checksum.or(read(SUM).map(Checksum::from)).or(empty);
+        let kind = kind_of(self.room.is_some());
         let now = muster_actors::now().0 * 1_000;
-        let log = if self.room.is_some() {
-            HISTORY
-        } else {
-            ARCHIVE
-        };
+        let log = log_of(self.room.is_some());
         let mut batches = vec![];
         let mut writes = vec![];
         for (message, name) in messages {
@@ -326,6 +342,9 @@ impl Archive {
                     let date = convert::time(message.time);
                     self.retractions.extend(Retraction::of(&entry, id, date));
                 }
+                if let (Outcome::New, Some(checksum)) = (outcome, &mut self.checksum) {
+                    checksum.add(&name, import);
+                }
                 writes.push(log.raw().append(&self.owner, id, &entry.to_xml()));
                 writes.push(ARCHIVE_IDS.set(&self.owner, &name, &(id, digest)));
             }
@@ -344,9 +363,10 @@ impl Archive {
         batches
     }
 
-    /// Completes the writes of some messages with the highest id so far.
+    /// Completes the writes of some messages with the highest id and the checksum so far.
     fn batch(&self, mut writes: Vec<Write>, imported_last: u64) -> Vec<Write> {
         writes.push(ARCHIVE_IDS.set(&self.owner, LAST, &(self.highest.max(imported_last), 0)));
+        writes.extend(self.checksum.map(|it| it.write(&self.owner)));
         writes
     }
 
@@ -427,6 +447,17 @@ impl Import<'_> {
             Kind::Offline,
             messages.len(),
         ) {
+            Some((account, _))
+                if self.old_server() == Some(OldServer::Ejabberd)
+                    && Absence::of(&account, &messages).is_some() =>
+            {
+                // A second read can still add to the archives.
+                let position = self.spool.borrow_mut().push(&messages)?;
+                self.update_owner(&account, |owner| {
+                    (owner.offline, owner.has_open_offline) = (Some(position), true);
+                });
+                Ok(())
+            }
             Some((account, owner)) => self.account_offline(&account, &owner, messages).await,
             None => Ok(()),
         }
@@ -448,6 +479,7 @@ impl Import<'_> {
         let now = muster_actors::now().0 * 1_000;
         for Offline { time, xml, .. } in messages {
             let mut message = match convert::message(&xml) {
+                Ok(message) if waiting_messages::is_marker(&message) => continue,
                 Ok(message) => message,
                 Err(reason) => {
                     self.report.lost(Kind::Offline, account, reason);

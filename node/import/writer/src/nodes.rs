@@ -46,6 +46,17 @@ fn open_avatar(card: &Element, nodes: &mut ImportedNodes) -> bool {
         return false;
     }
 
+    // Metadata can also lead to other pictures (XEP-0084 §4.2).
+    let is_of_picture = |info: &Element| {
+        let is_named = |item: &ImportedItem| info.attr("id") == Some(item.id.as_str());
+        info.name() == "info" && info.attr("url").is_none() && data.items.iter().any(is_named)
+    };
+    let metadata = nodes.get(ns::AVATAR_METADATA).into_iter();
+    let payloads = metadata.flat_map(|it| &it.items).flat_map(|it| &it.payload);
+    if !payloads.flat_map(Element::children).all(is_of_picture) {
+        return false;
+    }
+
     let mut has_changed = false;
     for name in [ns::AVATAR_DATA, ns::AVATAR_METADATA] {
         if let Some(node) = nodes.get_mut(name)

@@ -97,6 +97,7 @@ impl<'a> Resumption<'a> {
         Ok((!owners.is_empty()).then(|| Scope::Archives {
             excerpts: coverage.excerpts.clone(),
             owners,
+            ids_within: None,
         }))
     }
 

@@ -1,8 +1,8 @@
 //! Applies a new retraction (XEP-0424) or moderation (XEP-0425) to the message that an earlier run
 //! has imported.
 //!
-//! The old server has deleted or replaced that message. A later run cannot see a deleted row, and
-//! does not read a replaced one again.
+//! A later run does not read a replaced row again. `deleted_messages` finds the rows that ejabberd
+//! has deleted.
 
 use std::collections::BTreeMap;
 

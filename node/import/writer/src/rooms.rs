@@ -15,6 +15,7 @@ use muster_proto::room::import::{ANNOUNCED_FIELD, ImportedRoom};
 use muster_proto::store::Write;
 use muster_proto::versions::RELEASE_0_2;
 
+use super::differences::OldServer;
 use super::ledger::{self, Section, Units};
 use super::mechanisms::keep_spelling;
 use super::report::{Kind, Outcome};
@@ -221,6 +222,7 @@ impl Import<'_> {
     pub(super) fn configure(&self, room: &mut ImportedRoom, source: &Room) -> Vec<String> {
         let fields = convert::fields(&source.config);
         let refused = room.configure(fields, &self.options().limits, &self.features);
+        room.limit_list_readers(self.old_server() == Some(OldServer::Ejabberd));
         if !source.subscribers.is_empty() {
             room.keep_subscribers();
         }

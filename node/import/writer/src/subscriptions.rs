@@ -10,7 +10,7 @@ use jid::{BareJid, Jid};
 use muster_import::{Account, Address, Archived, Subscriber};
 use muster_proto::accounts::references;
 use muster_proto::archive::imported::ARCHIVE_IDS;
-use muster_proto::mucsub::{self, Nodes, Subscription};
+use muster_proto::mucsub::{self, Node, Nodes, Subscription};
 use muster_proto::ns;
 use muster_proto::room::import::{AccountSubscription, ImportedHistory, ImportedRoom};
 use muster_proto::store::Write;
@@ -136,6 +136,22 @@ impl Import<'_> {
             .await?;
         }
         Ok(())
+    }
+
+    /// The rooms whose messages an account has subscribed to, and has no copies of.
+    pub(super) fn rooms_without_copies(&self, account: &BareJid) -> Result<Vec<BareJid>> {
+        let collected = self.subscriptions.borrow();
+        let mut rooms = Vec::new();
+        for position in collected.accounts.get(account).into_iter().flatten() {
+            let read: Option<(BareJid, Subscription)> =
+                self.spool.borrow().read(Some(*position))?;
+            let wanted = read.filter(|(room, subscription)| {
+                subscription.nodes.contains(Node::Messages)
+                    && !collected.copied.contains(room.domain().as_str())
+            });
+            rooms.extend(wanted.map(|(room, _)| room));
+        }
+        Ok(rooms)
     }
 
     /// Begins the imported history of a room with subscribers, or notes that of an earlier run.

@@ -20,10 +20,12 @@ use super::affiliation_lists::AffiliationLists;
 use super::affiliations::{Affiliation, Entry, Role};
 use super::broadcast::{Audience, Cause, Notice};
 use super::budget::changed_by;
+use super::config::Config;
 use super::errors::{malformed, no_occupant};
 use super::occupants::Occupant;
 use super::pending_broadcasts::OccupantUpdate;
 use super::permissions::{fits_lists, has_distinct_nicks, keeps_an_owner};
+use super::settings::LIST_READERS;
 use super::versions::CHANGES_MAX;
 use super::{Change, Room};
 use crate::entities::machine::{Env, Machine, Step};
@@ -259,11 +261,32 @@ impl Room {
     /// Administrators can read all lists except those of higher affiliations. In a non-anonymous
     /// room members can read the member lists (§9.5, §10.5, §10.8).
     pub(super) fn may_list(&self, list: Affiliation, user: &Requester, env: &Env<'_>) -> bool {
+        let own = self.affiliation(user, env);
+
         // `admits` checks that the user may read the room's content at all.
-        self.admits(self.affiliation(user, env), user, env)
+        self.admits(own, user, env)
             && self
                 .config
-                .is_list_visible(list, self.affiliation(user, env), || self.has_user(user))
+                .is_list_visible(list, own, || self.has_user(user))
+            && (own >= Config::list_editor(list) || !self.withholds_lists(user, own))
+    }
+
+    /// Whether an imported room refuses this user the lists, as its old server did.
+    fn withholds_lists(&self, user: &BareJid, own: Affiliation) -> bool {
+        // The members of a members-only room need the lists for encryption.
+        let Some(readers) = self
+            .setting(LIST_READERS)
+            .filter(|_| !self.config.members_only)
+        else {
+            return false;
+        };
+
+        // Anybody who can enter the room can register with it.
+        let entry = self.affiliations.get(user);
+        let is_registered = own == Affiliation::Member
+            && entry.is_some_and(|it| it.self_registered)
+            && !self.granted.includes(user);
+        readers != Affiliation::Member.name() || own < Affiliation::Member || is_registered
     }
 
     /// Whether the sender of a request may act as a moderator.

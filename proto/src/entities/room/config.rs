@@ -118,14 +118,18 @@ impl Config {
         own: Affiliation,
         is_there: impl FnOnce() -> bool,
     ) -> bool {
-        let least = if list >= Affiliation::Admin {
+        let is_open = self.whois == Whois::Anyone && list >= Affiliation::Member;
+
+        own >= Self::list_editor(list) || (is_open && (own >= Affiliation::Member || is_there()))
+    }
+
+    /// The lowest affiliation that can change a list.
+    pub(super) fn list_editor(list: Affiliation) -> Affiliation {
+        if list >= Affiliation::Admin {
             Affiliation::Owner
         } else {
             Affiliation::Admin
-        };
-        let is_open = self.whois == Whois::Anyone && list >= Affiliation::Member;
-
-        own >= least || (is_open && (own >= Affiliation::Member || is_there()))
+        }
     }
 
     /// Whether strangers cannot simply enter and speak.

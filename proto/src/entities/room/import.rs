@@ -11,7 +11,7 @@ use super::join::nickname;
 use super::key::RoomKey;
 use super::members::KeptNicks;
 use super::quota::QuotaOwner;
-use super::settings::Settings;
+use super::settings::{LIST_READERS, Settings};
 use super::subscribers::{Announced, Subscriber, Subscribers, TEMPORARY};
 use super::{Room, Subject};
 use crate::entities::hooks::{FEATURES, FeatureChange, Features, State};
@@ -167,6 +167,24 @@ impl ImportedRoom {
         settings.set_flag(TEMPORARY, !self.0.config.persistent);
         states.apply(FeatureChange::new::<Settings>(&settings));
         self.0.config.persistent = true;
+    }
+
+    /// Limits the readers of the lists in a configured room that shows real addresses to everybody
+    /// who enters. They are those who can change a list, and the members if `include_members` is set.
+    pub fn limit_list_readers(&mut self, include_members: bool) {
+        if self.0.config.members_only || self.is_anonymous() {
+            return;
+        }
+
+        let least = if include_members {
+            Affiliation::Member
+        } else {
+            Affiliation::Admin
+        };
+        let states = &mut self.0.features;
+        let mut settings = states.get::<Settings>().cloned().unwrap_or_default();
+        settings.0.insert(LIST_READERS.into(), least.name().into());
+        states.apply(FeatureChange::new::<Settings>(&settings));
     }
 
     /// The prepared form of a nickname. `None`: it is invalid.

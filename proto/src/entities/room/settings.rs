@@ -13,6 +13,9 @@ use crate::entities::machine::Env;
 use crate::form::{Field, FieldKind, Form, invalid_value};
 use crate::stanza::StanzaError;
 
+/// The setting of an imported room with the lowest affiliation that can read its lists. No form has it.
+pub(super) const LIST_READERS: &str = "list-readers";
+
 /// The values that differ from their defaults, by the name of the field.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Settings(pub(super) BTreeMap<String, String>);

@@ -202,6 +202,101 @@ fn a_stranger_sees_only_the_avatar_that_ejabberd_showed_in_the_vcard() {
 }
 
 #[test]
+fn avatar_nodes_that_lead_to_another_picture_stay_closed() {
+    let server = Server::of_customer();
+    let other = r#"<info id="a"/><info id="b" url="https://montague.lit/b.png"/>"#;
+    let rows = avatar("ann", 1, "cm9zZQ==", "cm9zZQ==").replace(r#"<info id="a"/>"#, other);
+    server.import_dump(&rows);
+
+    let _node = server.start();
+    let mut bob = server.user("bob");
+    bob.say(&format!(
+        "<iq type='get' id='items' to='ann@{DOMAIN}'><pubsub xmlns='http://jabber.org/protocol/pubsub'>\
+         <items node='urn:xmpp:avatar:metadata'/></pubsub></iq>"
+    ));
+    let answer = bob.until("</iq>");
+    assert!(
+        answer.contains("<error") && !answer.contains("b.png"),
+        "{answer}"
+    );
+}
+
+#[test]
+fn only_its_old_members_list_the_members_of_an_open_room() {
+    let server = Server::of_customer();
+    let options = "{persistent,true},{anonymous,false}";
+    server.import_dump(&room(options, &[("ann", "member")]));
+
+    let _node = server.start();
+    let lists = |client: &mut Client| {
+        client.say(&format!(
+            "<iq type='get' id='list' to='{HALL}'><query xmlns='http://jabber.org/protocol/muc#admin'>\
+             <item affiliation='member'/></query></iq>"
+        ));
+        client.until("id='list'");
+        client.until("</iq>").contains("jid='ann@")
+    };
+    let [mut ann, mut bob] = ["ann", "bob"].map(|name| server.user(name));
+    join(&mut bob, "Bob");
+    assert!(lists(&mut ann) && !lists(&mut bob));
+
+    bob.say(&format!(
+        "<iq type='set' id='nick' to='{HALL}'><query xmlns='jabber:iq:register'><x xmlns='jabber:x:data' type='submit'>\
+         <field var='FORM_TYPE'><value>http://jabber.org/protocol/muc#register</value></field>\
+         <field var='muc#register_roomnick'><value>Bob</value></field></x></query></iq>"
+    ));
+    bob.until("affiliation='member'");
+    assert!(!lists(&mut bob));
+}
+
+#[test]
+fn a_deleted_message_goes_with_the_next_dump() {
+    let server = Server::of_customer();
+    let row = |time: u64| {
+        format!(
+            "INSERT INTO archive (username, server_host, timestamp, peer, xml) \
+             VALUES ('ann', '{DOMAIN}', {time}, 'bob@{DOMAIN}', '<message><body>text</body></message>');\n"
+        )
+    };
+    let [kept, deleted] = [1_700_000_000_000_000, 1_700_000_000_000_001].map(row);
+    server.import_dump(&(deleted + &kept));
+    assert_eq!(server.read(ARCHIVE.count("ann@montague.lit")), 2);
+
+    server.import_dump(&kept);
+    assert_eq!(server.read(ARCHIVE.count("ann@montague.lit")), 1);
+}
+
+#[test]
+fn rooms_keep_their_archives_while_accounts_have_none() {
+    let server = Server::of_customer();
+    let settings = "[archive]\naccounts = 'never'\n[storage]";
+    server.scene.edit("[storage]", settings);
+    server.import_dump(&room("{persistent,true}", &[("ann", "owner")]));
+
+    let _node = server.start();
+    let mut ann = server.user("ann");
+    ann.say(&format!(
+        "<presence/><message to='ann@{DOMAIN}' type='chat'><body>note</body></message>"
+    ));
+    ann.until("<body>note</body>");
+    join(&mut ann, "Ann");
+    for _ in 0..150 {
+        write(&mut ann);
+        ann.until("<body>hello</body>");
+    }
+
+    let mut count = |archive: &str| {
+        ann.say(&format!(
+            "<iq type='set' id='count' to='{archive}'><query xmlns='urn:xmpp:mam:2'>\
+             <set xmlns='http://jabber.org/protocol/rsm'><max>0</max></set></query></iq>"
+        ));
+        ann.until("<count>");
+        ann.until("<")
+    };
+    assert_eq!([count(HALL), count("ann@montague.lit")], ["150", "0"]);
+}
+
+#[test]
 fn a_run_that_finds_no_account_writes_nothing() {
     let server = Server::of_customer();
     let rooms = server.prosody_rooms(&["hall"]);

@@ -4,7 +4,7 @@
 use muster_proto::archive::HISTORY;
 use muster_proto::hooks::FEATURES;
 
-use super::subscriptions::server_with_tokens;
+use super::subscriptions::{bodies, receive_before, server_with_tokens};
 use super::*;
 
 const HALL: &str = "hall@conference.montague.lit";
@@ -12,6 +12,7 @@ const EJABBERD: &str = "
     CREATE TABLE users (username, server_host, password, serverkey, salt, iterationcount);
     CREATE TABLE muc_room (name, host, server_host, opts);
     CREATE TABLE muc_room_subscribers (room, host, jid, nick, nodes);
+    CREATE TABLE spool (username, server_host, xml, seq);
     CREATE TABLE archive (id INTEGER PRIMARY KEY, username, server_host, timestamp, peer, bare_peer, xml, nick);";
 const PROSODY: &str = "
     CREATE TABLE prosody (host, user, store, key, type, value);
@@ -270,12 +271,13 @@ fn a_database_that_uses_its_ids_again_is_read_whole() {
     old.add("ann", &[4]);
     old.sql("UPDATE archive SET id = 3 WHERE id = 4");
     assert_eq!(old.reads(&[]), [1, 2]);
+    assert_eq!(old.texts("ann"), "1 2 4");
 
     // Another database has none of the known ids.
     old.add("ann", &[5]);
     old.sql("DELETE FROM archive WHERE id < 5; UPDATE archive SET id = 0");
     assert_eq!(old.reads(&[]), [1, 0]);
-    assert_eq!(old.texts("ann"), "1 2 3 4 5");
+    assert_eq!(old.texts("ann"), "5");
 }
 
 #[test]
@@ -336,8 +338,7 @@ fn a_retraction_removes_the_text_that_an_earlier_run_has_imported() {
     old.say_in_room(4, "bob", &body(4));
     old.import(&[]);
 
-    // Only the author can retract a message.
-    old.sql("DELETE FROM archive WHERE id IN (1, 3)");
+    // Older versions of ejabberd keep the row. Only the author can retract a message.
     old.archive(5, "ann", "bob", &chat(5, "bob", &retract("m1")));
     old.archive(6, "ann", "eve", &chat(6, "eve", &retract("m2")));
     old.say_in_room(7, "bob", &retract(&time(3).to_string()));
@@ -346,6 +347,116 @@ fn a_retraction_removes_the_text_that_an_earlier_run_has_imported() {
         old.import(options);
         assert_eq!([old.texts("ann"), old.texts(HALL)], ["- 2 - -", "- 4 - -"]);
     }
+}
+
+#[test]
+fn a_later_run_removes_the_messages_that_ejabberd_has_deleted() {
+    for options in [&[][..], &["--read-all"]] {
+        let old = Move::of_ejabberd(&[1, 2, 500, 900, 1000]);
+        old.register("eve");
+        old.add("eve", &[3, 4]);
+        old.create_room(true);
+        for id in [5, 6, 999] {
+            old.say_in_room(id, "bob", &body(id));
+        }
+        old.import(&[]);
+
+        // An expiry, a removal in the middle, a moderation, and the erasure of an archive.
+        old.sql("DELETE FROM archive WHERE id IN (1, 500, 999) OR username = 'eve'");
+        old.add("ann", &[1001]);
+        let removed = |further: &[&str]| {
+            let report = old.import(&[options, further].concat());
+            assert_eq!(report["only_new_messages"], options.is_empty());
+            ["archived", "room-message"].map(|it| report["counts"][it]["removed"].as_u64())
+        };
+        assert_eq!(removed(&["--dry-run"]), [Some(4), Some(1)]);
+        assert_eq!(old.texts("eve"), "3 4");
+        assert_eq!(removed(&[]), [Some(4), Some(1)]);
+
+        let texts = ["ann", "eve", HALL].map(|it| old.texts(it));
+        assert_eq!(texts, ["2 900 1000 1001", "", "5 6"]);
+        assert_eq!(removed(&[]).map(Option::unwrap_or_default), [0, 0]);
+    }
+}
+
+#[test]
+fn a_deletion_is_found_in_an_archive_without_a_checksum_and_beside_a_lost_message() {
+    let old = Move::of_ejabberd(&[1, 2, 3]);
+    old.register("eve");
+    old.add("eve", &[4, 5, 6]);
+    old.import(&[]);
+
+    // Version 0.1.0 has stored no checksums.
+    let store = rusqlite::Connection::open(old.server.scene.config().storage.path).unwrap();
+    let removal = "DELETE FROM fields WHERE collection = 'archive-ids' \
+                   AND owner = 'ann@montague.lit' AND CAST(field AS TEXT) LIKE '_sum'";
+    assert_eq!(store.execute(removal, []).unwrap(), 1);
+    old.archive(7, "eve", "bob", "<presence/>");
+    old.sql("DELETE FROM archive WHERE id IN (2, 5)");
+
+    old.import(&["--accept-data-loss"]);
+    assert_eq!([old.texts("ann"), old.texts("eve")], ["1 3", "4 6"]);
+}
+
+#[test]
+fn messages_stay_if_the_source_may_be_incomplete() {
+    let old = Move::of_ejabberd(&Vec::from_iter(1..=150));
+    let count = || old.server.read(ARCHIVE.count("ann@montague.lit"));
+    old.import(&[]);
+
+    old.sql("UPDATE archive SET xml = x'ff' WHERE id = 1");
+    old.import(&["--read-all", "--accept-data-loss"]);
+    assert_eq!(count(), 150);
+
+    old.sql("DELETE FROM archive WHERE id <= 140");
+    let warnings = old.import(&[])["warnings"].to_string();
+    assert!(warnings.contains("--remove-missing"), "{warnings}");
+    assert_eq!(count(), 150);
+
+    old.import(&["--remove-missing"]);
+    assert_eq!(count(), 10);
+}
+
+#[test]
+fn messages_that_wait_only_in_archives_get_an_offline_delivery() {
+    let old = Move::of_ejabberd(&[1, 2, 3]);
+    let spool = |id: u32| {
+        let stamp = format!(
+            "<stanza-id xmlns='urn:xmpp:sid:0' by='ann@{DOMAIN}' id='{}'/>\
+             <delay xmlns='urn:xmpp:delay' from='{DOMAIN}' stamp='2023-11-14T22:13:20.00{id}Z'/>",
+            time(id)
+        );
+        let xml = chat(id, "bob", &(body(id) + &stamp)).replace('\'', "''");
+        old.sql(&format!(
+            "INSERT INTO spool VALUES ('ann', '{DOMAIN}', '{xml}', {id})"
+        ));
+    };
+    let waiting = || {
+        old.import(&[]);
+        old.server.read(OFFLINE.count("ann@montague.lit"))
+    };
+    // With several archived messages in the offline store, the others were refused or delivered.
+    spool(1);
+    spool(2);
+    assert_eq!(waiting(), 2);
+
+    old.sql("DELETE FROM spool WHERE seq = 1");
+    old.archive(4, "ann", "bob", &chat(4, "ann", &body(4)));
+    old.create_room(true);
+    old.subscribe("ann");
+    old.sql(r#"UPDATE muc_room_subscribers SET nodes = '[<<"urn:xmpp:mucsub:nodes:messages">>]'"#);
+    old.say_in_room(0, "eve", &body(0));
+    old.say_in_room(5, "eve", &body(5));
+    assert_eq!(waiting(), 3);
+    old.add("ann", &[6, 7]);
+    old.sql("DELETE FROM archive WHERE id = 3");
+    assert_eq!([waiting(), waiting()], [4, 4]);
+
+    let _node = old.server.start();
+    let mut ann = old.server.user("ann");
+    let received = receive_before(&mut ann, "7");
+    assert_eq!(bodies(&received), ["2", "5", "6"], "{received}");
+    assert!(!received.contains("eve@"), "{received}");
 }
 
 #[test]

@@ -68,13 +68,13 @@ fn say_inside(client: &mut Client, body: &str) {
     client.until(&format!("<body>{body}</body>"));
 }
 
-fn bodies(xml: &str) -> Vec<&str> {
+pub(super) fn bodies(xml: &str) -> Vec<&str> {
     let rests = xml.split("<body>").skip(1);
     rests.filter_map(|it| Some(it.split_once('<')?.0)).collect()
 }
 
 /// Becomes available, and returns all messages before the one with the text `last`.
-fn receive_before(client: &mut Client, last: &str) -> String {
+pub(super) fn receive_before(client: &mut Client, last: &str) -> String {
     client.say("<presence/>");
     client.until(&format!("<body>{last}</body>"))
 }
