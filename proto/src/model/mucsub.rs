@@ -10,8 +10,10 @@ use minidom::Element;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use crate::base::codecs;
 use crate::base::time::Timestamp;
 use crate::model::archive::attribute;
+use crate::model::author;
 use crate::model::registries::Registries;
 use crate::ns;
 use crate::stanza::{Facts, Kind, MessageType, Stanza};
@@ -24,8 +26,9 @@ pub const ALLOW_FIELD: &str = "allow_subscription";
 const NODE_PREFIX: &str = "urn:xmpp:mucsub:nodes:";
 /// The start of the element that makes a message a member copy.
 const COPY_TAG: &[u8] = b"<member xmlns='urn:muster:conversations'";
-const LAST_TAG: &[u8] = b"<last xmlns='urn:muster:mucsub'";
+const AFTER_TAG: &[u8] = b"<after xmlns='urn:muster:mucsub'";
 const PASSED_TAG: &[u8] = b"<passed xmlns='urn:muster:mucsub'";
+const REMOVED_TAG: &[u8] = b"<removed xmlns='urn:muster:mucsub'";
 const STATUS_TAG: &[u8] = b"<status xmlns='urn:muster:mucsub'";
 
 crate::store::table! {
@@ -240,6 +243,36 @@ pub fn is_live_event(stanza: &Stanza) -> bool {
         && stanza.from.as_ref().is_some_and(Jid::is_bare)
 }
 
+/// Makes the account deliver a wrapper after the archived message with this id. No element may
+/// follow.
+pub(crate) fn add_predecessor(wrapper: &mut Stanza, id: u64) {
+    wrapper.splice(&codecs::to_xml(&pack("after", &id)), Facts::empty());
+}
+
+/// Removes and returns the id of [`add_predecessor`].
+pub(crate) fn take_predecessor(wrapper: &mut Stanza) -> Option<u64> {
+    let may_have = wrapper.kind == Kind::Message(MessageType::Normal)
+        && wrapper.facts.contains(Facts::PUBSUB_EVENT);
+    let start = may_have.then(|| memmem::rfind(&wrapper.inner, AFTER_TAG))??;
+    let id = unpack(wrapper, "after")?;
+    wrapper.inner.truncate(start);
+    Some(id)
+}
+
+/// Tells an account that the archive has lost the text of these messages.
+pub(crate) fn removal_notice(room: &BareJid, ids: &[u64]) -> Stanza {
+    Stanza::message(MessageType::Headline)
+        .with_from(room.clone())
+        .with(&pack("removed", &ids))
+}
+
+/// Reads [`removal_notice`].
+pub(crate) fn removed_ids(stanza: &Stanza) -> Option<Vec<u64>> {
+    let is_notice = stanza.kind == Kind::Message(MessageType::Headline)
+        && stanza.inner.starts_with(REMOVED_TAG);
+    is_notice.then(|| unpack(stanza, "removed"))?
+}
+
 /// The place of a message in the archive of its room.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Link {
@@ -312,7 +345,7 @@ impl<'a> SubscriberCopy<'a> {
         attribute(&self.copy.inner[self.marks..], "silent").is_some()
     }
 
-    /// The wrapper for the receiver. It keeps the authors, so that a later block applies.
+    /// The wrapper for the receiver. Like one from a [`Batch`], it names its authors.
     pub(crate) fn wrapper(&self) -> Stanza {
         // The message has its receiver already.
         let mut message = self.copy.clone();
@@ -321,6 +354,9 @@ impl<'a> SubscriberCopy<'a> {
         let mut wrapper = wrap(&self.room, Node::of(&message), &id, &message.to_xml());
 
         wrapper.to.clone_from(&self.copy.to);
+        if let Some(occupant) = &self.copy.from {
+            author::add(&mut wrapper, occupant);
+        }
         let marks = &self.copy.inner[self.marks..];
         if let Some(authors) = memmem::find(marks, b"<author ") {
             wrapper.splice(&marks[authors..], Facts::AUTHOR);
@@ -399,23 +435,6 @@ pub(crate) struct Batch {
     /// The id behind which the next read continues. `None`: the range has no further messages.
     pub(crate) next: Option<u64>,
     pub(crate) messages: Vec<Wrapped>,
-}
-
-impl Batch {
-    /// Sends the batch unasked, because the room is being destroyed. Many accounts share it, so
-    /// neither it nor its wrappers have a receiver.
-    pub(crate) fn last_notice(&self, room: &BareJid) -> Stanza {
-        Stanza::message(MessageType::Normal)
-            .with_from(room.clone())
-            .with(&pack("last", self))
-    }
-
-    /// Reads [`Batch::last_notice`].
-    pub(crate) fn of_last_notice(stanza: &Stanza) -> Option<Self> {
-        let is_notice =
-            stanza.kind == Kind::Message(MessageType::Normal) && stanza.inner.starts_with(LAST_TAG);
-        is_notice.then(|| unpack(stanza, "last"))?
-    }
 }
 
 /// An archived message for one subscriber.

@@ -108,4 +108,19 @@ on_every_stage! {
         });
         assert_eq!(found, Vec::from_iter(0..71));
     }
+
+    fn missed_messages_outlive_their_room(stage: &mut Stage) {
+        let (juliet, romeo) = hall(stage);
+        romeo.leaves();
+        (0..60).for_each(|it| writes(&juliet, it));
+        listen_for(&juliet, |heard| heard.attr("id") == Some("m59"));
+        juliet.says(&format!(
+            "<iq to='{HALL}' type='set' id='d'><query xmlns='http://jabber.org/protocol/muc#owner'><destroy/></query></iq>"
+        ));
+        listen_for(&juliet, |heard| heard.attr("id") == Some("d"));
+
+        let romeo = stage.bind("romeo@montague.lit/street");
+        romeo.says("<presence/>");
+        gets(&romeo, 0..60);
+    }
 }

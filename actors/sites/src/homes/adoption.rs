@@ -12,7 +12,7 @@ use muster_actors::tasks::report_progress;
 use muster_cluster::Epoch;
 use muster_proto::accounts::REMOVALS;
 use muster_proto::invitations::RESERVATIONS;
-use muster_proto::room::{ROOMS, Room};
+use muster_proto::room::{DESTROYED_ROOMS, ROOMS, Room};
 use muster_proto::site::SiteId;
 use muster_proto::site::homes::{HomeEntry, HomeRecord, HomeState, decisions, stored};
 use muster_proto::store::{Codec, FieldRange, Map};
@@ -67,6 +67,7 @@ impl Homes {
                 (RESERVATIONS.table, &name),
                 (REMOVALS.table, &name),
                 (ROOMS.table, &conference),
+                (DESTROYED_ROOMS.table, &conference),
             ] {
                 let mut pages =
                     Map::<BareJid, ()>::new(table, Codec::EMPTY).pages(owner, NAMES_PER_PAGE);

@@ -13,7 +13,7 @@ use muster_backoff::Backoff;
 use muster_cluster::clock;
 use muster_cluster::simulation;
 use muster_proto::accounts::{self, AccountError, Outcome};
-use muster_proto::room::ROOM;
+use muster_proto::room::{DESTROYED_ROOMS, ROOM};
 use muster_proto::site::homes::decisions::{self, Grant};
 use muster_proto::site::homes::moves::MoveStep;
 use muster_proto::site::homes::stored::{self, Decision, Progress, StoredHome};
@@ -231,7 +231,10 @@ impl Homes {
     }
 
     pub(super) async fn is_stored_room(&self, room: &BareJid) -> Result<bool, HomeError> {
-        Ok(ROOM.raw().get(room).read(&*self.storage).await?.is_some())
+        // A destroyed room can still have messages for its subscribers.
+        let destroyed = DESTROYED_ROOMS.contains(room.domain().as_str(), room);
+        Ok(ROOM.raw().get(room).read(&*self.storage).await?.is_some()
+            || destroyed.read(&*self.storage).await?)
     }
 
     /// Returns the record of a name. If this site has none in use, the name's registrar is asked.

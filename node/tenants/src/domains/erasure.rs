@@ -23,7 +23,7 @@ use muster_proto::events::journal::JOURNAL_HEADS;
 use muster_proto::names::{self, Name};
 use muster_proto::options::Domain;
 use muster_proto::pubsub::PUBSUB_NODES;
-use muster_proto::room::ROOMS;
+use muster_proto::room::{DESTROYED_ROOMS, ROOMS};
 use muster_proto::rules::{self, RuleList};
 use muster_proto::site::copy;
 use muster_proto::stanza::{IqType, Stanza};
@@ -189,12 +189,14 @@ impl Erasure<'_> {
         if nodes.is_break() {
             return Ok(());
         }
-        // The ledgers of imported rooms and nodes outlive them.
-        for service in [conference, pubsub] {
-            let ledgers = self
-                .drain(IMPORTS.table, service, async |_, _| Ok(()))
-                .await?;
-            if ledgers.is_break() {
+        // The ledgers of imported rooms and nodes outlive them, and so do missed messages.
+        for (index, service) in [
+            (IMPORTS.table, conference),
+            (IMPORTS.table, pubsub),
+            (DESTROYED_ROOMS.table, conference),
+        ] {
+            let rest = self.drain(index, service, async |_, _| Ok(())).await?;
+            if rest.is_break() {
                 return Ok(());
             }
         }

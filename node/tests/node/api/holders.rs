@@ -35,8 +35,8 @@ const WITHOUT_RIGHTS: &str = "accepted-date announced-by-slot archive archive-id
     homes idempotency-keys import-checkpoints \
     import-heartbeat import-jobs import-lock import-request imports \
     join-tokens journal-backlogs journal-facts journal-heads last-revisions left-uploads \
-    list-entries list-state list-terms lock maintained maintenance-requests move-held moved-room \
-    offline read-positions removals revision-number sent-events site-archived site-attempts \
+    list-entries list-state list-terms lock maintained maintenance-requests missed-messages move-held moved-room \
+    offline read-positions removals revision-number rooms-destroyed sent-events site-archived site-attempts \
     site-compared site-inbox site-log site-outbox site-received site-unreadable site-versions sites \
     stop-snapshots stops sync-changes tombstone unconfirmed unconfirmed-index usage-active \
     usage-messages usage-months usage-pass usage-summary usage-tenants webhook-pauses";

@@ -3,6 +3,7 @@
 //!
 //! Subscriptions stay, and to a blocked contact the user looks offline ("polite blocking", §4).
 
+mod history;
 mod indirect;
 
 use std::collections::BTreeSet;
@@ -114,6 +115,7 @@ impl Feature for Blocking {
         hooks.announce(AddressKind::Account, &[ns::BLOCKING]);
         hooks.state::<Blocked>();
         hooks.state::<WantsPushes>();
+        hooks.state::<history::BlockHistory>();
         hooks.state::<indirect::BlockedOccupants>();
         hooks.iq_get(AddressKind::Account, ns::BLOCKING, "blocklist", list);
         hooks.iq_set(AddressKind::Account, ns::BLOCKING, "block", |cx, iq| {
@@ -126,6 +128,7 @@ impl Feature for Blocking {
         hooks.filter(Filter::ToAccount, incoming);
         hooks.room_iq(IqType::Get, ns::OCCUPANTS, "find", indirect::find_in_room);
         hooks.withhold(is_withheld);
+        hooks.withhold_at(history::was_blocked);
         hooks.hide_presence_from_resources(blocked_resources);
         hooks.hide_presence(|session, contact| is_blocked(session, contact));
     }
@@ -197,9 +200,12 @@ fn is_from_blocked(session: &Session, stanza: &Stanza, env: &Env<'_>) -> bool {
 }
 
 /// Stanzas that arrived before the block are not delivered. Responses are delivered, because the
-/// server sends them for the blocked address.
+/// server sends them for the blocked address. For a subscribed room, [`history`] has decided.
 fn is_withheld(session: &Session, stanza: &Stanza, env: &Env<'_>) -> bool {
-    if session.features.get::<Blocked>().is_none() || stanza.is_answer() {
+    if session.features.get::<Blocked>().is_none()
+        || stanza.is_answer()
+        || session.is_taken_wrapper(stanza)
+    {
         return false;
     }
     let original = stanza
@@ -212,7 +218,8 @@ fn is_withheld(session: &Session, stanza: &Stanza, env: &Env<'_>) -> bool {
 
 /// §3.3: presence gets no answer. Other stanzas are answered as if the user were offline.
 fn incoming(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
-    let passes = !is_from_blocked(cx.session, stanza, cx.step);
+    let passes =
+        !is_from_blocked(cx.session, stanza, cx.step) || cx.session.is_answer_of_room(stanza);
     author::expire(stanza);
     if passes {
         match stanza.kind {
@@ -297,6 +304,7 @@ fn block(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
     before.retain(|contact| {
         cx.session.roster.is_from(&contact.to_bare()) && !is_blocked(cx.session, contact)
     });
+    history::record(cx, &added, true);
     let push = payload("block", &new);
     let iq = iq.clone();
     cx.save::<Blocked>(&Change::Block(new), move |session, saved, step| {
@@ -334,6 +342,7 @@ fn unblock(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
             .collect();
     }
     let hidden = contacts(cx.session, &unblocked);
+    history::record(cx, &unblocked, false);
     let change = if old.is_empty() {
         Change::UnblockAll
     } else {
@@ -344,10 +353,6 @@ fn unblock(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
         if let Err(error) = saved {
             return step.refuse(&iq, error);
         }
-        session.skip_unblocked_rooms(
-            |session, room| unblocked.blocks(room) && !is_blocked(session, room),
-            step,
-        );
         push_to_clients(session, &push, step);
         step.route(iq.result(None));
         restore_presence(session, hidden, step);

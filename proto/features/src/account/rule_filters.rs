@@ -30,7 +30,7 @@ impl Feature for DeliveryRules {
         });
         hooks.filter(Filter::ToAccount, incoming);
         hooks.filter(Filter::Subscribed, |cx, notice| {
-            if has_unwanted_inviter(cx, notice) {
+            if author::take_inviter(notice).is_some_and(|it| is_unwanted(cx, notice, it)) {
                 Verdict::Drop
             } else {
                 Verdict::Pass
@@ -43,8 +43,11 @@ impl Feature for DeliveryRules {
 }
 
 fn incoming(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
-    if has_unwanted_inviter(cx, stanza) {
+    if let Some(inviter) = author::take_inviter(stanza)
+        && is_unwanted(cx, stanza, inviter.clone())
+    {
         cx.session.discard_room_messages(stanza, cx.step);
+        end_stopped_subscription(cx, stanza, inviter);
         if !stanza.is_answer() {
             return Verdict::Drop;
         }
@@ -66,18 +69,29 @@ fn incoming(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
     verdict
 }
 
-/// Removes the inviter from a stanza, and decides on that user.
-fn has_unwanted_inviter(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> bool {
-    author::take_inviter(stanza).is_some_and(|inviter| is_unwanted(cx, stanza, inviter))
+/// Ends a subscription that would deliver nothing, because the rules stop its inviter whatever the
+/// message says.
+fn end_stopped_subscription(cx: &mut Cx<'_, '_>, stanza: &Stanza, inviter: Jid) {
+    let room = stanza.from.as_ref().map(Jid::to_bare);
+    let Some(room) = room.filter(|it| cx.session.subscribed_rooms().any(|(of, _)| of == it)) else {
+        return;
+    };
+
+    let mut empty = stanza.clone();
+    empty.set_children([]);
+    if is_unwanted(cx, &empty, inviter) {
+        cx.session.leave_room(&room, cx.step);
+    }
 }
 
 /// A membership gives its inviter no further way to the user. Unless the user has chosen the room,
-/// the inviter counts as the sender.
+/// the inviter counts as the sender. A block stops only a new subscription.
 fn is_unwanted(cx: &mut Cx<'_, '_>, stanza: &Stanza, inviter: Jid) -> bool {
     let (session, Some(from)) = (&*cx.session, &stanza.from) else {
         return false;
     };
-    let is_blocked = blocking::is_blocked_sender(session, &inviter);
+    let is_blocked =
+        blocking::is_blocked_sender(session, &inviter) && !session.has_accepted(stanza);
     let mut direct = stanza.clone().with_from(inviter);
     direct.kind = Kind::Message(MessageType::Chat);
     let decision = against_inviter(session, &direct, from, cx.step);

@@ -11,7 +11,7 @@ use minidom::Element;
 use super::room::RoomHooks;
 use super::{AddressKind, Budgets, Cx, Event, Feature, Handler, HookPoint, IqAnswer, State, state};
 use crate::entities::host::Host;
-use crate::entities::machine::{Env, SessionId};
+use crate::entities::machine::{Env, SessionId, Timestamp};
 use crate::entities::session::sleeping::SleepHooks;
 use crate::entities::session::{Resource, Session};
 use crate::entities::sm_queue::SmQueue;
@@ -61,6 +61,7 @@ type StreamFeature = Box<dyn Fn(&Domain, &Env<'_>) -> Option<Element> + Send + S
 type OnExternal = fn(&Env<'_>, &mut Budgets, &mut Stanza) -> Verdict;
 /// Returns the indexes of the queued messages that a stanza retracts. `None`: it needed no search.
 type FindsRetracted = fn(&SmQueue, &Stanza) -> Option<BTreeSet<usize>>;
+type WithheldAt = fn(Timestamp, &Session, &Stanza, &Env<'_>) -> bool;
 type OnComponentOpened = fn(&Env<'_>, &str) -> Vec<Stanza>;
 type IndexItem = fn(&Session, &Element, &Env<'_>) -> Option<Write>;
 
@@ -109,6 +110,7 @@ pub struct Hooks {
     hides: Vec<HidesPresence>,
     hidden_resources: Option<fn(&Session) -> Vec<FullJid>>,
     withholds: Vec<fn(&Session, &Stanza, &Env<'_>) -> bool>,
+    withheld_at: Option<WithheldAt>,
     inactive: Vec<fn(&Resource) -> bool>,
     sleeping: Option<SleepHooks>,
     external_filters: Vec<OnExternal>,
@@ -244,6 +246,12 @@ impl Hooks {
     /// applies to queued stanzas.
     pub fn withhold(&mut self, withholds: fn(&Session, &Stanza, &Env<'_>) -> bool) {
         self.withholds.push(withholds);
+    }
+
+    /// Registers the rule for a message that the account reads in a subscribed room. The rule gets
+    /// the date at which the room has sent the message.
+    pub fn withhold_at(&mut self, rule: WithheldAt) {
+        self.withheld_at = Some(rule);
     }
 
     /// Registers the search for retracted messages in the queue of another server or a component.
@@ -493,6 +501,18 @@ impl Features {
             .withholds
             .iter()
             .any(|withholds| withholds(session, stanza, env))
+    }
+
+    /// Runs the rule of [`Hooks::withhold_at`].
+    pub(crate) fn withheld_at(
+        &self,
+        at: Timestamp,
+        session: &Session,
+        stanza: &Stanza,
+        env: &Env<'_>,
+    ) -> bool {
+        let rule = self.hooks.withheld_at;
+        rule.is_some_and(|rule| rule(at, session, stanza, env))
     }
 
     /// Runs the search of [`Hooks::find_retracted`].

@@ -200,7 +200,10 @@ impl Room {
         if self.config.persistent && !messages.is_empty() && !is_held {
             // Appending under an existing id replaces the stored message.
             let write = |(id, new): &(u64, Stanza)| HISTORY.append(&self.address, *id, new);
-            step.persist(messages.iter().map(write).collect());
+            let mut writes: Vec<_> = messages.iter().map(write).collect();
+            writes.extend(self.replace_in_copy(&messages));
+            step.persist(writes);
+            self.publish_removal(&messages, step);
         }
 
         let subject_id = self

@@ -6,7 +6,7 @@ use jid::BareJid;
 
 use super::config::Config;
 use super::persist::StoredRoom;
-use super::{Change, ROOM, Room};
+use super::{Change, MISSED_MESSAGES, ROOM, Room};
 use crate::entities::archive::ARCHIVE_SIZE;
 use crate::entities::hooks::RoomEvent;
 use crate::entities::machine::{Effect, Machine, Order, Step};
@@ -19,7 +19,11 @@ use crate::store::{Select, Write};
 use crate::xml::el;
 
 fn archive_removals(room: &BareJid) -> Vec<Write> {
-    vec![HISTORY.clear(room), ARCHIVE_SIZE.clear(room)]
+    vec![
+        HISTORY.clear(room),
+        ARCHIVE_SIZE.clear(room),
+        MISSED_MESSAGES.clear(room),
+    ]
 }
 
 /// The writes that erase the messages of a room while no node runs.
@@ -77,7 +81,7 @@ impl Room {
     pub(super) fn erase_at_occupants(&self, step: &mut Step<'_, Self>) {
         let occupants = self.occupants.iter().map(|it| &it.user);
         let subscribers = self.subscriber_records().map(|it| it.0);
-        self.erase_at(occupants.chain(subscribers), step);
+        self.erase_at(occupants.chain(subscribers).chain(self.recipients()), step);
     }
 
     /// Asks the local accounts and the external domains of these users to erase the messages that

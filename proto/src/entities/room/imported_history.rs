@@ -10,7 +10,6 @@ use serde::{Deserialize, Serialize};
 use super::Room;
 use super::subscribers::Subscriber;
 use crate::entities::hooks::{FEATURES, State};
-use crate::model::mucsub::Read;
 use crate::store::{Codec, Select, Write};
 
 /// The imported part of the archive. Only an import changes it.
@@ -48,9 +47,9 @@ impl ImportedHistory {
 
 impl Room {
     /// If a read must leave out the imported messages: the last id of the first import.
-    pub(super) fn imported_until(&self, reader: &Subscriber, request: &Read) -> Option<u64> {
+    pub(super) fn imported_until(&self, reader: &Subscriber, is_delivery: bool) -> Option<u64> {
         let history = self.features.get::<ImportedHistory>()?;
-        let is_hidden = reader.is_imported && (request.is_delivery || !history.is_shown);
+        let is_hidden = reader.is_imported && (is_delivery || !history.is_shown);
         history.until.filter(|_| is_hidden)
     }
 }

@@ -48,6 +48,7 @@ mod leave;
 mod lost_sessions;
 mod members;
 mod message;
+mod missed_messages;
 pub(crate) mod moved;
 mod nick_index;
 pub mod occupants;
@@ -70,7 +71,6 @@ pub mod space;
 mod store_requests;
 mod stored_names;
 mod subscriber_events;
-mod subscriber_handover;
 mod subscriber_reads;
 mod subscribers;
 mod subscribing;
@@ -90,6 +90,7 @@ pub use creation::{Creation, payload};
 pub use erasure::{erasure_writes, is_archived_by};
 pub(crate) use invite::report_direct_invitation;
 pub(crate) use leave::room_lost_presence;
+pub use missed_messages::{DESTROYED_ROOMS, MISSED_MESSAGES};
 pub use persist::{AFFILIATIONS, MEMBERSHIPS, MOVED_ROOM, ROOM};
 pub use quota::{PERSISTENT_ROOMS, QUOTA_REFERENCE};
 pub use stored_names::KEY_STATE;
@@ -98,7 +99,8 @@ use crate::base::write_queue::{self, QueueState};
 use crate::entities::events::{self, heads};
 use crate::entities::hooks::state::StateKind;
 use crate::entities::hooks::{
-    FeatureChange, IqAnswer, RoomCx, RoomEvent, RoomFilter, States, Transient, UNANSWERED, Verdict,
+    FeatureChange, IqAnswer, RoomCx, RoomEvent, RoomFilter, State, States, Transient, UNANSWERED,
+    Verdict,
 };
 use crate::entities::machine::{
     ClusterTime, Env, LostAddresses, Machine, RunningRequest, Step, Timestamp,
@@ -106,13 +108,14 @@ use crate::entities::machine::{
 use crate::model::authorization::Requester;
 use crate::model::events::journal;
 use crate::ns;
-use crate::stanza::{Condition, IqType, Kind, Stanza};
+use crate::stanza::{Condition, IqType, Kind, MessageType, Stanza};
 use crate::store::{Query, Reply, StoreError};
 use affiliation_lists::AffiliationLists;
 use affiliations::{Affiliation, Entry, Role};
 use config::Config;
 use history::{History, HistoryEntry};
 use invite::{Invitation, Invitations};
+use missed_messages::Recipients;
 use occupants::{Occupant, Occupants};
 
 /// A room. Its serialised form is its snapshot.
@@ -258,6 +261,7 @@ pub(crate) fn state_kinds() -> Vec<StateKind> {
         StateKind::of::<key::RoomKey>(),
         StateKind::of::<lost_sessions::LostSessions>(),
         StateKind::of::<members::KeptNicks>(),
+        StateKind::of::<Recipients>(),
         StateKind::of::<pending_broadcasts::PendingBroadcasts>(),
         StateKind::of::<quota::QuotaOwner>(),
         StateKind::of::<settings::Settings>(),
@@ -507,6 +511,15 @@ impl Room {
             return step.refuse(&stanza, Condition::InternalServerError);
         }
 
+        // The archive must not change while a destruction copies it.
+        let may_change = matches!(
+            stanza.kind,
+            Kind::Message(MessageType::Groupchat) | Kind::Iq(IqType::Set)
+        );
+        if may_change && self.writing.copy.is_some() {
+            return self.defer_request(stanza, step);
+        }
+
         // Messages are refused while the queue of writes to the store, or that of a journal, is
         // full. A temporary room stores no messages, so it refuses later. `InputRecorded`
         // replicates the idempotency key, so that a new owner node does not accept a repetition of
@@ -623,7 +636,14 @@ impl Room {
             return self.subscribe(iq, &user, step);
         }
 
-        if !self.is_found_by(&user, step) {
+        // The recipients of a destroyed room send these requests too, and an erasure reaches their
+        // messages.
+        let is_for_recipients = match payload {
+            Some((ns::SUBSCRIBERS, _)) => true,
+            Some((ns::INSPECTION, "erase")) => self.recipients().next().is_some(),
+            _ => false,
+        };
+        if !is_for_recipients && !self.is_found_by(&user, step) {
             return step.refuse(&iq, errors::no_room());
         }
 
@@ -750,22 +770,23 @@ impl Room {
         self.occupants.by_session(client).is_some()
     }
 
-    /// The id of the newest message in the history.
+    /// The id of the newest message in the history. Before the first one, it can be that of a
+    /// destroyed room (`missed_messages.rs`).
     pub fn newest_message_id(&self) -> u64 {
-        self.history.last_id()
+        self.history.last_id().max(self.destroyed_until())
     }
 
     /// The id that the next message gets in the history.
     pub(crate) fn next_message_id(&self, now: Timestamp) -> u64 {
         let next_id = |last| crate::model::archive::next_id(last, now);
         if !self.has_subscribers() {
-            return next_id(self.history.last_id());
+            return next_id(self.newest_message_id());
         }
 
         // The archives of subscribers merge these ids with others. So each room begins at another
         // place within the millisecond.
         let place = u64::from(muster_ids::Slot::of(self.address.as_str().as_bytes()).0) % 900 + 50;
-        next_id(self.history.last_id().max(next_id(0) + place))
+        next_id(self.newest_message_id().max(next_id(0) + place))
     }
 
     /// Whether the room remains after the last occupant has left.
@@ -792,8 +813,10 @@ impl Room {
         self.affiliations = AffiliationLists::default();
         self.occupants = Occupants::default();
         self.history = History::default();
-        // The heads of the journals outlive the room.
+        // The heads of the journals and the recipients outlive the room.
+        let recipients = FeatureChange::replace::<Recipients>(self.features.json(Recipients::NAME));
         self.features = events::surviving(&self.features);
+        self.features.apply(recipients);
         self.transient = Transient::default();
         self.opens_at = None;
         self.invitations = Invitations::default();

@@ -19,19 +19,18 @@ use super::broadcast::{Audience, Notice, unavailable};
 use super::budget::changed_by;
 use super::config::{Config, Whois};
 use super::errors::{malformed, owners_only};
+use super::missed_messages::{RecipientChange, Recipients};
 use super::occupants::{Occupant, Occupants};
 use super::pending_broadcasts::OccupantUpdate;
 use super::permissions::{fits_lists, keeps_an_owner};
 use super::register::revocations;
 use super::settings::Settings;
-use super::subscriber_handover::LastMessages;
-use super::{Change, Room, Stage};
+use super::{Change, MISSED_MESSAGES, Room, Stage};
 use crate::entities::hooks::{FeatureChange, RoomEvent, State};
 use crate::entities::machine::{Env, Machine, Step};
 use crate::form::{Field, FieldKind, Form, FormKind};
 use crate::model::archive::{HELD, HISTORY, RemainsScan};
 use crate::model::authorization::Requester;
-use crate::model::domains::DomainState;
 use crate::ns;
 use crate::stanza::{Condition, Stanza, StanzaError};
 use crate::store::Write;
@@ -337,40 +336,39 @@ impl Room {
         self.announce(updates, step);
     }
 
-    /// Whether a destruction also erases the messages that wait for all users. The last messages of
-    /// an owner still arrive. So do those for subscribers, whose rooms an app's back end destroys.
+    /// Whether a destruction also erases the messages that subscribers have missed. They can be spam,
+    /// so only an owner of the room leaves them.
     fn is_erasure(&self, iq: &Stanza, env: &Env<'_>) -> bool {
-        let domain = env.options.conference(self.address.domain().as_str());
-        self.is_destruction_by_admin(iq, env)
-            && (self.subscriber_records().next().is_none()
-                || self.findings.is_damaged
-                || domain.is_none_or(|it| it.state == DomainState::Removing))
+        let is_owner = |from: &Jid| {
+            !env.options.is_host_address(from)
+                && self.own_affiliation(&from.to_bare()) == Affiliation::Owner
+        };
+        self.is_destruction_by_admin(iq, env) && !iq.from.as_ref().is_some_and(is_owner)
     }
 
-    /// Begins the destruction. Subscribers get their missed messages, unless it is an erasure.
+    /// Begins the destruction.
     fn destroy(&mut self, iq: Stanza, destroy_element: Element, step: &mut Step<'_, Self>) {
         let scan = RemainsScan::default();
-        let last = self.last_messages(step);
-        if last.is_none() || self.is_erasure(&iq, step) {
-            return self.continue_destruction(iq, destroy_element, scan, None, step);
+        if self.is_erasure(&iq, step) || !self.begin_copy(step) {
+            return self.continue_destruction(iq, destroy_element, scan, step);
         }
 
         // The store can still lack the newest messages.
-        self.flush_before_change(iq, step, move |room, iq, step| {
-            room.continue_destruction(iq, destroy_element, scan, last, step);
+        self.persist_before_change(vec![], iq, step, move |room, iq, step| {
+            room.continue_destruction(iq, destroy_element, scan, step);
         });
     }
 
     /// Removes the room from the store, and then tells the occupants and ends the room (§10.9). A
     /// legal hold prevents this, except for a locked room, which is not stored yet.
     ///
-    /// A persistent room first completes `scan`, for the record of its removal and for `last`.
+    /// A persistent room first completes `scan`, for the record of its removal and for the
+    /// [copy](super::missed_messages) of its archive.
     fn continue_destruction(
         &mut self,
         iq: Stanza,
         destroy_element: Element,
         mut scan: RemainsScan,
-        mut last: Option<LastMessages>,
         step: &mut Step<'_, Self>,
     ) {
         if self.stage() != Stage::Locked && step.options.is_held(&self.address) {
@@ -381,42 +379,45 @@ impl Room {
             && let Some(page) = scan.next_page(HISTORY, &self.address)
         {
             return self.query_before_change(page, iq, step, move |room, reply, iq, step| {
-                match reply {
-                    Ok(entries) => {
-                        scan.add(&entries);
-                        if let Some(last) = &mut last {
-                            last.extend(entries);
-                        }
-                    }
+                let entries = match reply {
+                    Ok(entries) => entries,
                     Err(error) => {
                         return step.refuse(&iq, crate::entities::machine::store_error(&error));
                     }
+                };
+                scan.add(&entries);
+
+                let writes = room.copy_page(&entries);
+                if writes.is_empty() {
+                    return room.continue_destruction(iq, destroy_element, scan, step);
                 }
-                room.continue_destruction(iq, destroy_element, scan, last, step);
+                room.persist_before_change(writes, iq, step, move |room, iq, step| {
+                    room.continue_destruction(iq, destroy_element, scan, step);
+                });
             });
         }
 
-        if let Some(last) = last {
-            self.hand_over(last, step);
+        let is_erasure = self.is_erasure(&iq, step);
+        let recipients = self.next_recipients();
+        let mut writes = vec![];
+        if self.config.persistent {
+            writes.extend(self.remove_all_writes(step));
+            writes.push(self.ended_rights_write(scan.remains, step));
+            writes.extend(recipients.iter().flat_map(|it| self.recipient_writes(it)));
+        }
+        if is_erasure && (self.config.persistent || self.recipients().next().is_some()) {
+            writes.push(MISSED_MESSAGES.clear(&self.address));
         }
 
-        let writes = if self.config.persistent {
-            let mut writes = self.remove_all_writes(step);
-            writes.push(self.ended_rights_write(scan.remains, step));
-            writes
-        } else {
-            vec![]
-        };
-
         self.store_then(writes, iq, step, move |room, iq, step| {
-            if room.is_erasure(iq, step) {
+            if let Some(recipients) = recipients {
+                room.change_state::<Recipients>(&RecipientChange::Replaced(recipients), step);
+            }
+            if is_erasure {
                 room.erase_at_occupants(step);
-            } else {
-                if room.is_destruction_by_admin(iq, step) {
-                    let occupants = room.occupants.iter().map(|it| &it.user);
-                    room.erase_at(occupants.filter(|it| room.subscriber(it).is_none()), step);
-                }
-                room.hand_over_history(step);
+            } else if room.is_destruction_by_admin(iq, step) {
+                let occupants = room.occupants.iter().map(|it| &it.user);
+                room.erase_at(occupants.filter(|it| room.recipient(it).is_none()), step);
             }
 
             let notice = Notice {

@@ -24,6 +24,7 @@ use super::invite::Invitations;
 use super::kept_sessions::KeptSessions;
 use super::lost_sessions::LostSessions;
 use super::members::KeptNicks;
+use super::missed_messages::Recipients;
 use super::reach::Reach;
 use super::{Room, Stage, Subject, restore};
 use crate::base::codecs;
@@ -135,15 +136,17 @@ pub(super) fn queries(address: &BareJid) -> Vec<Query> {
 }
 
 impl Room {
-    /// Restores the room from the store. Without a document the room does not exist,
-    /// whatever else is stored.
+    /// Restores the room from the store. Without a document the room does not exist, and only its
+    /// [`Recipients`] count.
     pub(super) fn read_stored(&mut self, replies: Vec<Reply>) -> Result<(), StoreError> {
         let [document, affiliations, history, states, listing] = answers(replies)?;
         let owner = self.address.as_str();
         let Some(document) = ROOM.decode(owner, document).transpose() else {
             // A listing without a document belongs to a temporary room that ended with its node.
             self.findings.has_stale_listing = listing.into_document()?.is_some();
-            return Ok(());
+            let mut fields = states.into_map()?;
+            fields.retain(|(name, _)| name.starts_with(Recipients::NAME));
+            return self.features.restore(owner, fields);
         };
 
         // The destruction of a damaged room needs all that is readable, to update the
@@ -291,24 +294,22 @@ impl Room {
         }
     }
 
-    /// Continues when the store has all earlier writes. Later changes wait meanwhile.
-    pub(super) fn flush_before_change<F>(
+    /// Continues when the store has these writes and all earlier ones. Later changes wait meanwhile.
+    pub(super) fn persist_before_change<F>(
         &mut self,
+        writes: Vec<Write>,
         request: Stanza,
         step: &mut Step<'_, Self>,
         then: F,
     ) where
         F: FnOnce(&mut Self, Stanza, &mut Step<'_, Self>) + Send + 'static,
     {
-        self.writing.begin_change();
         let running = step.running(&request);
-
-        let flushed = move |room: &mut Self, step: &mut Step<'_, Self>| {
-            room.writing.end_change();
-            then(room, request, step);
-            room.catch_up(step);
-        };
-        step.serve(running, |step| step.persist_then(vec![], flushed));
+        let stored =
+            self.hold_changes(request, |room, (), request, step| then(room, request, step));
+        step.serve(running, |step| {
+            step.persist_then(writes, |room, step| stored(room, (), step));
+        });
     }
 
     /// Sends a query to the store without blocking later changes.
@@ -432,10 +433,17 @@ impl Room {
         );
         writes.extend(self.history.writes(&self.address));
 
-        // These three states are stored with one field for each entry, and not as one JSON text.
-        let states = self.features.to_json().filter(|(name, _)| {
-            ![KeptSessions::NAME, LostSessions::NAME, KeptNicks::NAME].contains(name)
-        });
+        // These states are stored with one field for each entry, and not as one JSON text.
+        let by_field = [
+            KeptSessions::NAME,
+            LostSessions::NAME,
+            KeptNicks::NAME,
+            Recipients::NAME,
+        ];
+        let states = self
+            .features
+            .to_json()
+            .filter(|(name, _)| !by_field.contains(name));
         writes.extend(states.map(|(name, json)| self.feature_write(name, Some(json))));
         let kept = KeptSessions::all(&self.features);
         writes.extend(kept.map(|(jid, session)| self.record_write(jid, Some(session))));
@@ -462,6 +470,9 @@ impl Room {
             self.unlisting(),
         ]);
         writes.extend(self.quota_release_write());
+        if let Some(recipients) = self.features.get() {
+            writes.extend(self.recipient_writes(recipients));
+        }
         // With several sites, this lets the site release the room's name.
         writes.extend(env.options.name_check(&self.address, env.date));
         writes.extend(

@@ -57,6 +57,7 @@ impl Room {
         self.notify_features(&RoomEvent::AccountRemoved(&user), step);
         self.release_nicks(&user, step);
         self.forget_subscriber(&user, step);
+        self.remove_recipient(&user, step);
         self.forget_lost(&user, step);
         self.close_invitations_of(&user, step);
 

@@ -171,6 +171,10 @@ impl Room {
             options.generation()
         };
 
+        if generation > 0 && generation != self.classes.generation {
+            self.end_subscriptions_if(|room, user, env| room.is_forbidden_to(user, env), step);
+        }
+
         let Some((users, old)) = self.classes.take_unchecked(generation, &self.occupants) else {
             return;
         };

@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 
+use super::missed_messages::ArchiveCopy;
 use crate::entities::machine::Suspension;
 use crate::stanza::Stanza;
 
@@ -22,6 +23,8 @@ pub(super) struct PendingStoreRequests {
     refreshing: bool,
     /// A check of the archive's limits is in progress.
     checking: bool,
+    /// The present change is a destruction that copies the archive.
+    pub(super) copy: Option<Box<ArchiveCopy>>,
 }
 
 impl PendingStoreRequests {
@@ -41,6 +44,7 @@ impl PendingStoreRequests {
         self.pending = 0;
         self.busy = false;
         self.refreshing = false;
+        self.copy = None;
         self.waiting.clear();
     }
 
@@ -84,6 +88,9 @@ impl PendingStoreRequests {
         if self.busy {
             return None;
         }
+
+        // The destruction has ended, or has failed.
+        self.copy = None;
         self.waiting.pop_front()
     }
 

@@ -190,6 +190,16 @@ impl Room {
         }
     }
 
+    /// Tells the accounts that can have unconfirmed copies of these messages that their text is gone.
+    pub(super) fn publish_removal(&self, messages: &[(u64, Stanza)], step: &mut Step<'_, Self>) {
+        let users = self.owed_subscribers().map(|it| Jid::from(it.0.clone()));
+        let users: Vec<_> = users.collect();
+        if !users.is_empty() {
+            let ids: Vec<_> = messages.iter().map(|(id, _)| *id).collect();
+            deliver(mucsub::removal_notice(&self.address, &ids), users, step);
+        }
+    }
+
     /// Sends an event about the room. `payload` gets whether its receivers see real addresses.
     fn publish_event(
         &self,
@@ -304,6 +314,9 @@ impl Room {
                 let mut wrapper =
                     mucsub::wrap(&self.address, Node::Config, &id, &presence.to_xml());
                 group.sign(&mut wrapper, None);
+                if let Some(access) = self.recipient(&who.user) {
+                    mucsub::add_predecessor(&mut wrapper, access.end());
+                }
                 group.send(wrapper, vec![user], true, step);
             }
         }

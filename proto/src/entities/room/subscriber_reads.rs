@@ -2,13 +2,13 @@
 //! it has missed, and those for a query of the user's archive.
 
 use jid::{BareJid, Jid};
-use minidom::Element;
+use serde::{Deserialize, Serialize};
 
-use super::Room;
 use super::affiliations::Affiliation;
 use super::archived::Entries;
 use super::history::HistoryEntry;
-use super::subscribers::{Period, Subscriber};
+use super::subscribers::{PERIODS_MAX, Period, Subscriber};
+use super::{MISSED_MESSAGES, Room};
 use crate::base::codecs;
 use crate::entities::machine::{Env, Step, store_error};
 use crate::model::archive::{HISTORY, imported, is_tombstone};
@@ -19,26 +19,49 @@ use crate::stanza::{Condition, Stanza, StanzaError};
 use crate::store::{Page, StoreError};
 
 /// The number of messages in one answer.
-pub(super) const BATCH_MAX: usize = 100;
+const BATCH_MAX: usize = 100;
 /// An answer ends when its messages have so many bytes.
-pub(super) const BATCH_BYTES_MAX: usize = 256 * 1024;
+const BATCH_BYTES_MAX: usize = 256 * 1024;
 
-/// An entry of the archive, with the parts that decide who gets it.
-pub(super) struct Parsed {
-    entry: HistoryEntry,
-    node: Node,
-    x: Option<Element>,
-    is_tombstone: bool,
+/// All that decides which messages of a room one user gets, and in which form.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Access {
+    periods: Vec<Period>,
+    inviter: Option<BareJid>,
+    /// See [`Room::imported_until`].
+    imported_until: Option<u64>,
+    is_anonymous: bool,
+    /// The user may know the authors of an anonymous room.
+    knows_authors: bool,
 }
 
-impl Parsed {
-    /// The item of a [`Batch`] with this wrapper of the entry.
-    pub(super) fn item(&self, wrapper: &Stanza) -> Option<Wrapped> {
-        Some(Wrapped {
-            id: self.entry.id,
-            at: self.entry.at,
-            xml: String::from_utf8(wrapper.to_xml()).ok()?,
-        })
+impl Access {
+    /// The last id of periods that have all ended.
+    pub(super) fn end(&self) -> u64 {
+        self.periods.last().and_then(|it| it.until).unwrap_or(0)
+    }
+
+    /// Limits the periods to the ids after `start` and up to `end`. `None`: no id remains.
+    pub(super) fn between(mut self, start: u64, end: u64) -> Option<Self> {
+        self.periods.retain_mut(|it| {
+            it.after = it.after.max(start);
+            it.until = Some(it.until.map_or(end, |until| until.min(end)));
+            it.until > Some(it.after)
+        });
+        Some(self).filter(|it| !it.periods.is_empty())
+    }
+
+    /// Adds the access to a later room of the same name. The stricter anonymity applies to both.
+    pub(super) fn followed_by(self, later: Self) -> Self {
+        let mut periods = [self.periods, later.periods].concat();
+        periods.drain(..periods.len().saturating_sub(PERIODS_MAX));
+        Self {
+            periods,
+            inviter: later.inviter,
+            imported_until: self.imported_until.max(later.imported_until),
+            is_anonymous: self.is_anonymous || later.is_anonymous,
+            knows_authors: self.knows_authors && later.knows_authors,
+        }
     }
 }
 
@@ -53,9 +76,13 @@ struct Reading {
     page: Page,
     /// Whether the request continues in another period.
     has_more_periods: bool,
+    /// Whether that period belongs to a [destroyed room](super::missed_messages).
+    is_of_destroyed: bool,
+    /// [`Room::destroyed_until`] when the read began.
+    destroyed_until: u64,
 }
 
-/// The parts of a request that lie in the periods, in the direction of the request. Only the ids
+/// The parts of a request that lie in the periods, oldest first. Only the ids
 /// after `start` and up to `end` count.
 fn pages(request: &Read, periods: &[Period], start: u64, end: u64) -> Vec<Page> {
     let page = |period: &Period| {
@@ -70,21 +97,53 @@ fn pages(request: &Read, periods: &[Period], start: u64, end: u64) -> Vec<Page> 
         })
     };
 
-    let mut pages: Vec<_> = periods.iter().filter_map(page).collect();
-    if request.newest {
-        pages.reverse();
-    }
-    pages
+    periods.iter().filter_map(page).collect()
 }
 
 impl Room {
-    /// The record of a user who may read now.
-    fn reader(&self, user: &BareJid, env: &Env<'_>) -> Result<&Subscriber, StanzaError> {
-        let record = self.subscriber(user).ok_or(Condition::ItemNotFound)?;
-        if self.is_forbidden_to(user, env) {
-            return Err(Condition::Forbidden.into());
+    fn check_reader(&self, user: &BareJid, env: &Env<'_>) -> Result<(), StanzaError> {
+        if self.subscriber(user).is_none() && self.recipient(user).is_none() {
+            Err(Condition::ItemNotFound.into())
+        } else if self.is_forbidden_to(user, env) {
+            Err(Condition::Forbidden.into())
+        } else {
+            Ok(())
         }
-        Ok(record)
+    }
+
+    /// The access of a present or former subscriber, for a delivery or for the user's archive.
+    pub(super) fn access(&self, user: &BareJid, record: &Subscriber, is_delivery: bool) -> Access {
+        Access {
+            periods: record.periods.clone(),
+            inviter: record.inviter.clone(),
+            imported_until: self.imported_until(record, is_delivery),
+            is_anonymous: self.config.is_anonymous(),
+            knows_authors: self.own_affiliation(user) >= Affiliation::Admin,
+        }
+    }
+
+    /// The [`pages`] of destroyed rooms and of this one, in the direction of the request.
+    fn pages_for(&self, user: &BareJid, request: &Read, env: &Env<'_>) -> Vec<Page> {
+        let end = self.newest_message_id();
+        let mut all = vec![];
+        let mut start = 0;
+        if let Some(access) = self.recipient(user) {
+            let imported = access.imported_until.unwrap_or(0);
+            all = pages(request, &access.periods, imported, end);
+            start = access.end();
+        }
+
+        let record = self.subscriber(user);
+        if let Some(record) = record.filter(|_| self.archives_for_subscribers(env)) {
+            let imported = self.imported_until(record, request.is_delivery);
+            start = start.max(imported.unwrap_or(0));
+            all.extend(pages(request, &record.periods, start, end));
+        }
+
+        if request.newest {
+            all.reverse();
+        }
+        all
     }
 
     /// Answers a [`Read`].
@@ -97,16 +156,11 @@ impl Room {
         let Some(request) = mucsub::unpack::<Read>(&iq, "read") else {
             return step.refuse(&iq, Condition::BadRequest);
         };
-        let end = self.newest_message_id();
-        let mut pages = match self.reader(&user, step) {
-            Ok(record) if self.archives_for_subscribers(step) => {
-                let start = self.imported_until(record, &request).unwrap_or(0);
-                pages(&request, &record.periods, start, end)
-            }
-            Ok(_) => vec![],
-            Err(error) => return step.refuse(&iq, error),
+        if let Err(error) = self.check_reader(&user, step) {
+            return step.refuse(&iq, error);
         }
-        .into_iter();
+        let end = self.newest_message_id();
+        let mut pages = self.pages_for(&user, &request, step).into_iter();
 
         let page = pages.next();
         let is_empty = page.is_none();
@@ -115,7 +169,11 @@ impl Room {
         } else {
             self.next_message_id(step.creation_date()) - 1
         };
+        let destroyed_end = self.recipient(&user).map(Access::end);
+        let after = page.as_ref().and_then(|it| it.after);
         let reading = Reading {
+            is_of_destroyed: after.is_some() && after < destroyed_end,
+            destroyed_until: self.destroyed_until(),
             iq,
             user,
             request,
@@ -128,7 +186,7 @@ impl Room {
         let is_recent = oldest.is_some() && oldest <= reading.page.after.map(|it| it + 1);
         if is_empty {
             self.finish_reading(reading, vec![], step);
-        } else if is_recent {
+        } else if is_recent && !reading.is_of_destroyed {
             let entries = self.history.page(&reading.page);
             self.finish_reading(reading, entries, step);
         } else {
@@ -140,7 +198,12 @@ impl Room {
     }
 
     fn read_stored_messages(&self, reading: Reading, step: &mut Step<'_, Self>) {
-        let query = HISTORY.raw().page(&self.address, reading.page.clone());
+        let log = if reading.is_of_destroyed {
+            MISSED_MESSAGES
+        } else {
+            HISTORY
+        };
+        let query = log.raw().page(&self.address, reading.page.clone());
         step.query(query, move |room, reply, step| match reply {
             Ok(entries) => room.finish_reading(reading, entries, step),
             // One damaged entry must not stop each query of the user's archive.
@@ -152,11 +215,36 @@ impl Room {
     }
 
     /// Answers with the entries that the user may see now.
-    fn finish_reading(&self, reading: Reading, mut entries: Entries, step: &mut Step<'_, Self>) {
-        let Reading { iq, page, .. } = &reading;
-        let record = match self.reader(&reading.user, step) {
-            Ok(record) => record,
-            Err(error) => return step.refuse(iq, error),
+    fn finish_reading(
+        &mut self,
+        reading: Reading,
+        mut entries: Entries,
+        step: &mut Step<'_, Self>,
+    ) {
+        // A destruction can have removed the entries before the store has read them.
+        if self.writing.copy.is_some() {
+            return self.defer_request(reading.iq, step);
+        }
+        if reading.destroyed_until != self.destroyed_until() {
+            return self.read_for_subscriber(reading.iq, reading.user, step);
+        }
+
+        let Reading {
+            iq,
+            page,
+            user,
+            request,
+            ..
+        } = &reading;
+        if let Err(error) = self.check_reader(user, step) {
+            return step.refuse(iq, error);
+        }
+        let record = self.subscriber(user);
+        let access = match record {
+            Some(record) if !reading.is_of_destroyed => {
+                self.access(user, record, request.is_delivery)
+            }
+            _ => self.recipient(user).cloned().unwrap_or_default(),
         };
         if page.newest {
             entries.reverse();
@@ -176,85 +264,67 @@ impl Room {
             _ => page.before.map(|id| id - 1),
         };
 
-        let user = &reading.user;
         let wrap = |(id, xml): &(u64, Vec<u8>)| {
-            let parsed = self.parse_entry(*id, xml);
-            let parsed =
-                parsed.filter(|it| self.gives_entry(it, (user, record), &reading.request, step))?;
-            let wrapper = self.wrap_entry(&parsed, self.knows_authors(user));
-            parsed.item(&mucsub::addressed(&wrapper, user))
+            let is_removed = request.is_delivery && is_tombstone(xml);
+            (!is_removed).then(|| self.wrap_entry((*id, xml), user, &access, step))?
         };
         let batch = Batch {
-            status: record.status(reading.end),
-            after: reading.request.after.unwrap_or(0),
+            status: self.status(user, record),
+            after: request.after.unwrap_or(0),
             end: reading.end,
             next,
             messages: taken.iter().filter_map(wrap).collect(),
         };
 
         let mut result = iq.result(Some(&mucsub::pack("batch", &batch)));
-        if let Some(inviter) = &record.inviter {
+        if let Some(inviter) = &access.inviter {
             author::add_inviter(&mut result, inviter);
         }
         step.route(result);
     }
 
-    /// Parses an entry of the archive. `None`: it is damaged.
-    pub(super) fn parse_entry(&self, id: u64, xml: &[u8]) -> Option<Parsed> {
+    /// An entry as the user would have got it. `None`: it is damaged, or not for this user.
+    fn wrap_entry(
+        &self,
+        (id, xml): (u64, &[u8]),
+        user: &BareJid,
+        access: &Access,
+        env: &Env<'_>,
+    ) -> Option<Wrapped> {
         let entry = HistoryEntry {
             id,
             at: imported::date_of(id, xml, self.address.as_str()),
             stanza: codecs::stanza(&HISTORY, &self.address, id, xml)?,
         };
-        Some(Parsed {
-            node: Node::of(&entry.stanza),
-            x: entry.stanza.child("x", ns::MUC_USER),
-            is_tombstone: is_tombstone(xml),
-            entry,
-        })
-    }
+        let node = Node::of(&entry.stanza);
+        let x = entry.stanza.child("x", ns::MUC_USER);
 
-    /// Whether a subscriber gets an entry for this request.
-    pub(super) fn gives_entry(
-        &self,
-        parsed: &Parsed,
-        (user, record): (&BareJid, &Subscriber),
-        request: &Read,
-        env: &Env<'_>,
-    ) -> bool {
-        let HistoryEntry { id, stanza, .. } = &parsed.entry;
-        let is_imported = |until| *id <= until || imported::has_date(stanza, &self.address);
-        let is_hidden = !record.covers(*id, parsed.node)
-            || self
-                .imported_until(record, request)
-                .is_some_and(is_imported)
-            || self.hides_message(|| parsed.x.clone(), user, env)
-            || request.is_delivery && parsed.is_tombstone;
-        !is_hidden
-    }
+        let is_imported = |until| id <= until || imported::has_date(&entry.stanza, &self.address);
+        if !access.periods.iter().any(|it| it.covers(id, node))
+            || access.imported_until.is_some_and(is_imported)
+            || self.hides_message(|| x.clone(), user, env)
+        {
+            return None;
+        }
 
-    /// Whether a subscriber may know the authors of an anonymous room.
-    pub(super) fn knows_authors(&self, user: &BareJid) -> bool {
-        self.own_affiliation(user) >= Affiliation::Admin
-    }
-
-    /// An entry as a subscriber would have got it, but without a receiver.
-    pub(super) fn wrap_entry(&self, parsed: &Parsed, knows_authors: bool) -> Stanza {
-        let Parsed { entry, node, x, .. } = parsed;
-        let message = entry.as_sent(&self.address, self.config.is_anonymous());
-        let id = entry.id.to_string();
-        let mut wrapper = mucsub::wrap(&self.address, *node, &id, &message.to_xml());
+        let message = entry.as_sent(&self.address, access.is_anonymous);
+        let mut wrapper = mucsub::wrap(&self.address, node, &id.to_string(), &message.to_xml());
 
         // The user's blocks apply to a real address only if the user may know it.
         let was_anonymous = x
             .as_ref()
             .is_some_and(|x| x.has_child("status", ns::MUC_USER));
-        let is_known = knows_authors || !was_anonymous && !self.config.is_anonymous();
+        let is_known = access.knows_authors || !was_anonymous && !access.is_anonymous;
         let item = x.as_ref().and_then(|x| x.get_child("item", ns::MUC_USER));
         let real = item.and_then(|it| Jid::stored(it.attr("jid")?).ok());
         for author in message.from.iter().chain(real.iter().filter(|_| is_known)) {
             author::add(&mut wrapper, author);
         }
-        wrapper
+
+        Some(Wrapped {
+            id,
+            at: entry.at,
+            xml: String::from_utf8(mucsub::addressed(&wrapper, user).to_xml()).ok()?,
+        })
     }
 }

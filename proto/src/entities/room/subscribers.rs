@@ -18,6 +18,7 @@ use super::affiliations::Affiliation;
 use super::config::Config;
 use super::nick_index::NickIndex;
 use super::settings::Settings;
+use super::subscriber_reads::Access;
 use super::subscription_counts::SubscriptionCounts;
 use super::versions::CHANGES_MAX;
 use crate::entities::hooks::State;
@@ -37,7 +38,7 @@ const PREFIXED_ALLOW_FIELD: &str = "muc#roomconfig_allow_subscription";
 /// The reason of a reference to a subscriber's account.
 const REFERENCE: &str = "subscription";
 /// The periods of one user. A further one replaces the oldest.
-const PERIODS_MAX: usize = 32;
+pub(super) const PERIODS_MAX: usize = 32;
 
 /// A range of ids in the archive.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -48,6 +49,13 @@ pub(super) struct Period {
     pub(super) until: Option<u64>,
     /// Those of the nodes `Messages` and `Subject` that the user has.
     nodes: Vec<Node>,
+}
+
+impl Period {
+    /// Whether the user gets the archived message with this id and this node.
+    pub(super) fn covers(&self, id: u64, node: Node) -> bool {
+        self.after < id && self.until.is_none_or(|until| id <= until) && self.nodes.contains(&node)
+    }
 }
 
 /// A present or former subscriber.
@@ -108,13 +116,6 @@ impl Subscriber {
             .is_some_and(|it| it.nodes.contains(node))
     }
 
-    /// Whether the user gets the archived message with this id and this node.
-    pub(super) fn covers(&self, id: u64, node: Node) -> bool {
-        self.periods.iter().any(|it| {
-            it.after < id && it.until.is_none_or(|until| id <= until) && it.nodes.contains(&node)
-        })
-    }
-
     fn nick(&self) -> Option<&str> {
         Some(&self.subscription.as_ref()?.nick)
     }
@@ -122,18 +123,6 @@ impl Subscriber {
     /// The last id of a former subscriber.
     pub(super) fn end(&self) -> u64 {
         self.periods.last().and_then(|it| it.until).unwrap_or(0)
-    }
-
-    /// The status for the user's account. `newest` is the room's newest id.
-    pub(super) fn status(&self, newest: u64) -> Status {
-        match self.subscription.clone() {
-            Some(subscription) => Status::Active {
-                subscription,
-                inviter: self.inviter.clone(),
-                newest,
-            },
-            None => Status::Ended { newest: self.end() },
-        }
     }
 }
 
@@ -242,6 +231,23 @@ impl Room {
     /// The record of a present or former subscriber.
     pub(super) fn subscriber(&self, user: &BareJid) -> Option<&Subscriber> {
         self.features.get::<Subscribers>()?.by_user.get(user)
+    }
+
+    /// The status for the account of a user with this record.
+    pub(super) fn status(&self, user: &BareJid, record: Option<&Subscriber>) -> Status {
+        if let Some(record) = record
+            && let Some(subscription) = record.subscription.clone()
+        {
+            return Status::Active {
+                subscription,
+                inviter: record.inviter.clone(),
+                newest: self.newest_message_id(),
+            };
+        }
+
+        let end = record.map(Subscriber::end);
+        let end = end.max(self.recipient(user).map(Access::end));
+        end.map_or(Status::Gone, |newest| Status::Ended { newest })
     }
 
     /// The present subscriptions, sorted by user.
@@ -353,8 +359,7 @@ impl Room {
     ) -> Vec<Write> {
         let record = record.filter(|it| it.subscription.is_some() || !it.periods.is_empty());
         if is_local(user, step.options) {
-            let newest = self.newest_message_id();
-            let status = record.as_ref().map_or(Status::Gone, |it| it.status(newest));
+            let status = self.status(user, record.as_ref());
             step.route(status.notice(&self.address, user));
         }
 
@@ -404,11 +409,14 @@ impl Room {
         writes
     }
 
-    /// Removes the former subscriber whose subscription has ended first.
+    /// Removes the former subscriber whose subscription has ended first. Those who can lack messages
+    /// go last.
     #[must_use]
     pub(super) fn evict_former_subscriber(&mut self, step: &mut Step<'_, Self>) -> Vec<Write> {
         let former = self.subscriber_records().filter(|it| it.1.nick().is_none());
-        let oldest = former.min_by_key(|(_, it)| it.end()).map(|it| it.0.clone());
+        let oldest = former
+            .min_by_key(|(_, it)| (it.is_owed, it.end()))
+            .map(|it| it.0.clone());
         oldest.map_or_else(Vec::new, |user| self.set_subscriber(&user, None, step))
     }
 
@@ -423,9 +431,20 @@ impl Room {
         }
 
         let is_allowed = self.allows_subscriptions();
+        self.end_subscriptions_if(
+            |room, user, env| !is_allowed || !room.may_stay_subscribed(user, env),
+            step,
+        );
+    }
+
+    /// Ends the subscriptions of the users whom `ends` selects.
+    pub(super) fn end_subscriptions_if(
+        &mut self,
+        ends: impl Fn(&Self, &BareJid, &Env<'_>) -> bool,
+        step: &mut Step<'_, Self>,
+    ) {
         let users = self.subscriptions().map(|(user, _)| user);
-        let users = users.filter(|user| !is_allowed || !self.may_stay_subscribed(user, step));
-        let users: Vec<_> = users.cloned().collect();
+        let users: Vec<_> = users.filter(|it| ends(self, it, step)).cloned().collect();
         if !users.is_empty() {
             let writes = self.end_subscriptions(&users, step);
             step.persist(writes);
@@ -445,7 +464,7 @@ impl Room {
         }
     }
 
-    /// Removes all records, because the archive is gone.
+    /// Removes all records, because the archive is gone. The recipients remain.
     pub(super) fn forget_subscribers(&mut self, step: &mut Step<'_, Self>) {
         let users: Vec<_> = self.subscriber_records().map(|it| it.0.clone()).collect();
         let forget = |user| self.set_subscriber(user, None, step);
@@ -467,7 +486,7 @@ impl Room {
         let mut writes = Vec::new();
         for (user, record) in self.subscriber_records() {
             if is_local(user, step.options) {
-                let status = record.status(self.newest_message_id());
+                let status = self.status(user, Some(record));
                 step.route(status.notice(&self.address, user));
             } else {
                 writes.extend(self.subscriber_writes(user, Some(record), step.options));

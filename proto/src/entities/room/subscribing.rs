@@ -16,7 +16,7 @@ use super::{Room, Stage};
 use crate::entities::machine::{Env, Step};
 use crate::model::accounts::references::is_local;
 use crate::model::authorization::Requester;
-use crate::model::mucsub::{self, ALLOW_FIELD, Subscription};
+use crate::model::mucsub::{self, ALLOW_FIELD, Status, Subscription};
 use crate::model::versions::RELEASE_0_2;
 use crate::ns;
 use crate::stanza::{Condition, Stanza, StanzaError};
@@ -281,7 +281,8 @@ impl Room {
         self.destroy_if_empty(step);
     }
 
-    /// The account of a former subscriber has taken its messages, so a temporary room can end.
+    /// The account of a former subscriber has delivered its messages. So a temporary room can end,
+    /// and the messages of a destroyed room can go.
     pub(super) fn release_subscriber(
         &mut self,
         iq: &Stanza,
@@ -300,7 +301,17 @@ impl Room {
             self.persist_subscriber(user, Some(record), step);
         }
 
-        step.route(iq.result(None));
+        if self
+            .recipient(user)
+            .is_some_and(|it| Some(it.end()) <= position)
+        {
+            self.remove_recipient(user, step);
+            if self.subscriber(user).is_none() {
+                step.route(Status::Gone.notice(&self.address, user));
+            }
+        }
+
+        answer_when_stored(vec![], iq.result(None), step);
         self.destroy_if_empty(step);
     }
 

@@ -15,7 +15,6 @@ mod archiving;
 pub mod attention;
 mod backlog;
 mod binding;
-mod blocked_rooms;
 pub mod bounces;
 pub(crate) mod budget;
 mod charges;
@@ -220,6 +219,7 @@ pub(crate) fn state_kinds() -> Vec<StateKind> {
         StateKind::of::<negotiation::ReadsArchive>(),
         StateKind::of::<pacing::DeferredWork>(),
         StateKind::of::<published_presence::PublishedPresence>(),
+        StateKind::of::<returned_messages::Releasing>(),
         StateKind::of::<returned_messages::StoredWrappers>(),
         StateKind::of::<rules::SeparatedContacts>(),
         StateKind::of::<stored_copies::StoredCopies>(),

@@ -182,6 +182,7 @@ impl Session {
         self.transient.delivery.count_sent(messages);
 
         let all = self.resources.message_receivers();
+        let mut forgotten = Vec::new();
         for (id, text) in messages {
             if self.transient.delivery.is_removed(*id) {
                 continue;
@@ -191,6 +192,11 @@ impl Session {
                 continue;
             };
             if self.is_behind_wall(&message, step) {
+                continue;
+            }
+
+            if let Some(place) = self.forgotten_wrapper(*id, &message) {
+                forgotten.push(place);
                 continue;
             }
 
@@ -206,6 +212,7 @@ impl Session {
         }
 
         self.transient.delivery.replace_current_id(0);
+        self.give_back(forgotten.into_iter(), step);
     }
 
     /// Requests a report from the connections of all readers when the messages up to

@@ -12,6 +12,8 @@
 //!
 //! An occupant gets new messages while the account is behind. The account remembers their ids, and
 //! skips them in the batches. `returned_messages.rs` handles those that no client confirms.
+//!
+//! A block applies to the messages from its time, whenever the account reads them.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -46,6 +48,8 @@ const READ_MESSAGES: usize = 100;
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
 /// The id of those requests, before their number.
 const READ_ID: &str = "missed-messages-";
+/// The id of a request that releases a room, before the last id of the messages.
+const RELEASE_ID: &str = "finished-messages-";
 /// The ranges of taken ids after a position. The messages of an older range arrive again.
 const AHEAD_MAX: usize = 32;
 
@@ -65,12 +69,30 @@ pub(crate) struct SubscribedRoom {
     pub(crate) is_chosen: bool,
     /// The last id of a subscription that has ended.
     pub(crate) end: Option<u64>,
+    /// The room keeps the messages of an ended subscription, up to this id, until the account
+    /// [releases](super::returned_messages) it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) kept_until: Option<u64>,
+    /// The notice of the room's destruction, as XML. It follows the message with this id.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) notice: Option<(u64, String)>,
 }
 
 impl SubscribedRoom {
     /// Whether the subscription has no messages after this id.
     pub(super) fn ends_by(&self, id: u64) -> bool {
         self.end.is_some_and(|end| end <= id)
+    }
+
+    /// Whether the subscription has ended, and the account has released the room.
+    pub(super) fn is_finished(&self) -> bool {
+        self.ends_by(self.position) && self.kept_until.is_none()
+    }
+
+    /// The id for the release of the room, if the account has taken all that the room keeps for it.
+    pub(super) fn due_release(&self) -> Option<u64> {
+        self.kept_until
+            .filter(|id| *id <= self.position || self.ends_by(self.position))
     }
 
     fn taken(&self) -> impl Iterator<Item = Ids> {
@@ -229,6 +251,26 @@ impl Session {
             .filter_map(|(room, it)| Some((room, it.subscription.as_ref()?)))
     }
 
+    /// Whether the user has or had a subscription.
+    pub fn has_room_records(&self) -> bool {
+        self.room_records().next().is_some()
+    }
+
+    /// Whether the stanza belongs to a subscription that the account has accepted.
+    pub fn has_accepted(&self, stanza: &Stanza) -> bool {
+        let from = stanza.from.as_ref();
+        let Some(record) = from.and_then(|it| self.room_record(&it.to_bare())) else {
+            return false;
+        };
+        record.subscription.is_some() || record.end.is_some() && self.is_answer_of_room(stanza)
+    }
+
+    /// Whether a subscribed room answers a request about missed messages. No client gets the answer.
+    pub fn is_answer_of_room(&self, stanza: &Stanza) -> bool {
+        let answer = answer_number(stanza, READ_ID).or_else(|| answer_number(stanza, RELEASE_ID));
+        answer.is_some_and(|(room, _)| self.room_record(&room).is_some())
+    }
+
     /// Whether the user gets the messages of this room without being in it.
     pub fn gets_messages_of(&self, room: &BareJid) -> bool {
         let subscription = self
@@ -260,13 +302,25 @@ impl Session {
     pub(super) fn set_room(
         &mut self,
         room: &BareJid,
-        new: Option<SubscribedRoom>,
+        mut new: Option<SubscribedRoom>,
         step: &mut Step<'_, Self>,
     ) {
+        let notice = match &mut new {
+            Some(SubscribedRoom {
+                notice, position, ..
+            }) => notice.take_if(|it| it.0 <= *position),
+            None => self.room_record(room).and_then(|it| it.notice.clone()),
+        };
+        if let Some(notice) = notice.and_then(|(_, xml)| Stanza::parse(xml.as_bytes()).ok()) {
+            step.route(notice);
+        }
+        if new.as_ref().is_some_and(|it| it.due_release().is_some()) {
+            self.set_releasing(room, true, step);
+        }
+
         if self.room_record(room) != new.as_ref() {
-            // The room of a finished subscription can end at any time.
-            if new.as_ref().is_none_or(|it| it.ends_by(it.position)) {
-                self.forget_wrappers(|_, of| of == room, step);
+            if new.is_none() {
+                self.forget_wrappers(|_, (of, _)| of == room, step);
             }
             step.persist(vec![SubscribedRoom::write(
                 new.as_ref(),
@@ -284,10 +338,6 @@ impl Session {
             return;
         };
         record.set_taken(record.taken().chain([ids]).collect());
-
-        if record.ends_by(record.position) {
-            self.release_room(room, record.position, step);
-        }
         self.set_room(room, Some(record), step);
     }
 
@@ -305,13 +355,29 @@ impl Session {
     }
 
     /// Tells a room that the account needs none of its messages up to this id.
-    fn release_room(&self, room: &BareJid, id: u64, step: &mut Step<'_, Self>) {
+    pub(super) fn release_room(&self, room: &BareJid, id: u64, step: &mut Step<'_, Self>) {
         let payload = mucsub::pack("finished", &id);
-        self.ask_room(
-            room,
-            Stanza::iq(IqType::Set, "finished", Some(&payload)),
-            step,
-        );
+        let request = Stanza::iq(IqType::Set, &format!("{RELEASE_ID}{id}"), Some(&payload));
+        self.ask_room(room, request, step);
+    }
+
+    /// Handles the answer to that request. After an error, the next login repeats the request.
+    fn finish_release(&mut self, answer: &Stanza, step: &mut Step<'_, Self>) -> bool {
+        let Some((room, id)) = answer_number(answer, RELEASE_ID) else {
+            return false;
+        };
+
+        let record = self
+            .room_record(&room)
+            .filter(|it| it.due_release() == Some(id));
+        if let Some(old) = record.filter(|_| answer.kind == Kind::Iq(IqType::Result)) {
+            let new = SubscribedRoom {
+                kept_until: None,
+                ..old.clone()
+            };
+            self.set_room(&room, Some(new), step);
+        }
+        true
     }
 
     fn note_progress(&mut self, progress: &Progress, step: &mut Step<'_, Self>) {
@@ -334,20 +400,19 @@ impl Session {
     ) -> bool {
         let link = Link::of_passed(message);
         let status = Status::of_notice(message);
-        if link.is_none() && status.is_none() {
+        let removed = mucsub::removed_ids(message);
+        if link.is_none() && status.is_none() && removed.is_none() {
             return false;
         }
         let Some(room) = mucsub::sending_room(message, step.options) else {
             return true;
         };
 
-        match status {
-            Some(Status::Active {
-                inviter: Some(inviter),
-                ..
-            }) if self.declines(&room, &inviter, message, step) => self.leave_room(&room, step),
-            Some(status) => self.follow_status(&room, status, step),
-            None => {}
+        if let Some(status) = status {
+            self.follow_status(&room, status, step);
+        }
+        if let Some(ids) = removed {
+            self.remove_wrappers(&room, &ids, step);
         }
         if let Some(link) = link {
             // The room can have an occupant whose session has ended.
@@ -361,19 +426,20 @@ impl Session {
     }
 
     /// Whether another user has made a new subscription, and may not reach the user through it.
-    fn declines(
-        &mut self,
-        room: &BareJid,
-        inviter: &BareJid,
-        notice: &Stanza,
-        step: &mut Step<'_, Self>,
-    ) -> bool {
+    fn declines(&mut self, room: &BareJid, status: &Status, step: &mut Step<'_, Self>) -> bool {
+        let Status::Active {
+            inviter: Some(inviter),
+            ..
+        } = status
+        else {
+            return false;
+        };
         let record = self.room_record(room);
         if record.is_some_and(|it| it.subscription.is_some()) {
             return false;
         }
 
-        let mut notice = notice.clone();
+        let mut notice = status.notice(room, &self.address);
         author::add_inviter(&mut notice, inviter);
         let mut cx = Cx::of_account(self, step);
         let features = cx.step.features;
@@ -382,7 +448,7 @@ impl Session {
     }
 
     /// Ends a subscription that the account does not keep.
-    fn leave_room(&self, room: &BareJid, step: &mut Step<'_, Self>) {
+    pub fn leave_room(&self, room: &BareJid, step: &mut Step<'_, Self>) {
         let request = el("unsubscribe", ns::MUCSUB);
         let request = Stanza::iq(IqType::Set, "unsubscribe", Some(&request));
         self.ask_room(room, request, step);
@@ -390,6 +456,10 @@ impl Session {
 
     /// Records what a room has about the user. Ends a subscription that the account cannot keep.
     fn follow_status(&mut self, room: &BareJid, status: Status, step: &mut Step<'_, Self>) {
+        if self.declines(room, &status, step) {
+            return self.leave_room(room, step);
+        }
+
         let old = self.room_record(room).cloned();
         let new = match status {
             Status::Active { inviter, .. } if !self.may_subscribe(room, inviter.is_none()) => {
@@ -407,16 +477,22 @@ impl Session {
                     subscription: Some(subscription),
                     is_chosen: inviter.is_none(),
                     end: None,
+                    ..old.clone().unwrap_or_default()
                 })
             }
             Status::Ended { newest } => {
-                match &old {
-                    Some(old) if old.position < newest => self.note_missed(room, newest, step),
-                    _ => self.release_room(room, newest, step),
+                let Some(old) = old.clone() else {
+                    return self.release_room(room, newest, step);
+                };
+                // A later subscription that the account has declined adds no messages.
+                let end = old.end.map_or(newest, |end| end.min(newest));
+                if old.position < end {
+                    self.note_missed(room, end, step);
                 }
-                old.clone().map(|old| SubscribedRoom {
+                Some(SubscribedRoom {
                     subscription: None,
-                    end: Some(newest),
+                    end: Some(end),
+                    kept_until: Some(newest),
                     ..old
                 })
             }
@@ -425,7 +501,11 @@ impl Session {
 
         if old.is_none() && new.is_some() && self.room_records().count() >= ROOMS_MAX {
             let former = self.room_records().filter(|(_, it)| it.end.is_some());
-            if let Some(oldest) = former.min_by_key(|it| it.1.end).map(|it| it.0.clone()) {
+            let oldest = former.min_by_key(|(_, it)| (!it.is_finished(), it.end));
+            if let Some((oldest, kept)) = oldest.map(|it| (it.0.clone(), it.1.kept_until)) {
+                if let Some(id) = kept {
+                    self.release_room(&oldest, id, step);
+                }
                 self.set_room(&oldest, None, step);
             }
         }
@@ -442,8 +522,12 @@ impl Session {
         step: &mut Step<'_, Self>,
     ) -> bool {
         // A crash can have lost the room's notice. The answer to a read repeats it.
-        if self.room_record(room).is_none() && self.may_subscribe(room, false) {
-            self.set_room(room, Some(SubscribedRoom::default()), step);
+        if self.room_record(room).is_none() {
+            if self.may_subscribe(room, false) {
+                self.set_room(room, Some(SubscribedRoom::default()), step);
+            } else {
+                self.leave_room(room, step);
+            }
         }
         if self
             .room_record(room)
@@ -492,6 +576,17 @@ impl Session {
         readers
     }
 
+    /// A filter stops this stanza. If it has messages of a subscribed room, they count as taken.
+    pub fn discard_room_messages(&mut self, stanza: &Stanza, step: &mut Step<'_, Self>) {
+        let Some(copy) = SubscriberCopy::of(stanza, step.options) else {
+            self.finish_read(stanza, false, step);
+            return;
+        };
+        if self.room_record(&copy.room).is_some() {
+            self.advance(&copy.room, copy.link, true, step);
+        }
+    }
+
     /// A limit has refused this message. If it is from a subscribed room, the account reads it
     /// later. Returns `true` for a copy, which needs no error.
     pub(super) fn defer_room_copy(&mut self, message: &Stanza, step: &mut Step<'_, Self>) -> bool {
@@ -520,9 +615,7 @@ impl Session {
 
     /// The first client takes messages, so each room can have some that the account has skipped.
     pub(super) fn begin_catching_up(&mut self, step: &mut Step<'_, Self>) {
-        let rooms = self
-            .room_records()
-            .filter(|(_, it)| !it.ends_by(it.position));
+        let rooms = self.room_records().filter(|(_, it)| !it.is_finished());
         let rooms: Vec<_> = rooms.map(|(room, _)| room.clone()).collect();
         if !rooms.is_empty() {
             self.note_progress(&Progress::Begun(rooms), step);
@@ -565,59 +658,50 @@ impl Session {
         self.note_progress(&asked, step);
     }
 
-    /// Stores the missed messages of a room that is being destroyed. No client need take them soon,
-    /// so the limit of the offline store applies.
-    fn take_last_messages(&mut self, notice: &Stanza, mut batch: Batch, step: &mut Step<'_, Self>) {
-        let Some(room) = mucsub::sending_room(notice, step.options) else {
-            return;
+    /// Keeps the notice of a destruction that must follow missed messages. Returns whether it waits.
+    fn hold_notice(&mut self, notice: &mut Stanza, step: &mut Step<'_, Self>) -> bool {
+        let Some(after) = mucsub::take_predecessor(notice) else {
+            return false;
         };
-        let position = self.position_in(&room);
-        let is_full = self.offline.count() >= step.options.limits.offline_messages_max as u64;
-        if batch.end <= position || is_full {
-            return;
-        }
+        let Some(room) = mucsub::sending_room(notice, step.options) else {
+            return false;
+        };
+        let Some(old) = self.room_record(&room).filter(|it| it.position < after) else {
+            return false;
+        };
 
-        for message in batch.messages.iter_mut().filter(|it| it.id > position) {
-            if let Ok(wrapper) = Stanza::parse(message.xml.as_bytes()) {
-                let xml = mucsub::addressed(&wrapper, &self.address).to_xml();
-                message.xml = String::from_utf8_lossy(&xml).into_owned();
-            }
-        }
-        self.take_batch(&room, batch, 0, step);
+        notice.push(&delay(self.address.domain().as_str(), step.date, None));
+        let new = SubscribedRoom {
+            notice: Some((
+                after,
+                String::from_utf8_lossy(&notice.to_xml()).into_owned(),
+            )),
+            ..old.clone()
+        };
+        self.set_room(&room, Some(new), step);
+        true
     }
 
-    /// Handles a room's answer about missed messages, or its last messages. Returns `false` for
-    /// other stanzas.
-    pub fn take_missed_messages(&mut self, answer: &Stanza, step: &mut Step<'_, Self>) -> bool {
-        if let Some(batch) = Batch::of_last_notice(answer) {
-            self.take_last_messages(answer, batch, step);
-            return true;
-        }
-        self.finish_skipping(answer, step) || self.finish_read(answer, true, step)
+    /// Handles a room's answers, and the notice of its destruction. Returns `false` if the stanza
+    /// continues to the clients.
+    pub fn take_missed_messages(&mut self, stanza: &mut Stanza, step: &mut Step<'_, Self>) -> bool {
+        self.finish_read(stanza, true, step)
+            || self.finish_release(stanza, step)
+            || self.hold_notice(stanza, step)
     }
 
     /// Handles a room's answer to `catch_up`. Unless its messages are wanted, the account skips
     /// all that the room has. Returns `false` for other stanzas.
-    pub(super) fn finish_read(
-        &mut self,
-        answer: &Stanza,
-        is_wanted: bool,
-        step: &mut Step<'_, Self>,
-    ) -> bool {
-        let is_answer = matches!(answer.kind, Kind::Iq(IqType::Result | IqType::Error))
-            && answer.to.as_ref().is_some_and(Jid::is_bare);
-        let from = answer.from.as_ref().filter(|it| is_answer && it.is_bare());
-        let id = answer.id.as_deref().filter(|_| is_answer);
-        let (Some(from), Some(number)) = (from, id.and_then(|it| it.strip_prefix(READ_ID))) else {
+    fn finish_read(&mut self, answer: &Stanza, is_wanted: bool, step: &mut Step<'_, Self>) -> bool {
+        let Some((room, number)) = answer_number(answer, READ_ID) else {
             return false;
         };
-        let room = from.to_bare();
         let behind = self.features.get::<Behind>();
         let Some(&read) = behind.and_then(|it| it.asked.get(&room)) else {
             return true;
         };
 
-        let is_last = number.parse::<u64>().ok() == Some(read.number);
+        let is_last = number == read.number;
         let error = answer.child("error", ns::CLIENT).filter(|_| is_last);
         let has_more = match (mucsub::unpack::<Batch>(answer, "batch"), error) {
             (Some(batch), _) if !is_wanted => {
@@ -654,16 +738,39 @@ impl Session {
         if batch.after > old.position {
             return true;
         }
-        let is_active = matches!(batch.status, Status::Active { .. });
-        if old.subscription.is_none() && old.end.is_none() {
-            self.follow_status(room, batch.status, step);
+
+        // A crash can have lost the room's notice.
+        match batch.status {
+            Status::Active {
+                subscription,
+                inviter,
+                ..
+            } if old.subscription.is_none() => {
+                let newest = old.position;
+                self.follow_status(
+                    room,
+                    Status::Active {
+                        subscription,
+                        inviter,
+                        newest,
+                    },
+                    step,
+                );
+            }
+            status @ Status::Ended { .. } if old.end.is_none() => {
+                self.follow_status(room, status, step)
+            }
+            _ => {}
         }
+        let end = self.room_record(room).and_then(|it| it.end);
 
         let mut stored = Vec::new();
         let mut previous = old.position;
         for message in &batch.messages {
             if !old.has_taken(message.id)
+                && end.is_none_or(|end| message.id <= end)
                 && let Ok(mut wrapper) = Stanza::parse(message.xml.as_bytes())
+                && !step.features.withheld_at(message.at, self, &wrapper, step)
             {
                 archive::stamp(&mut wrapper, &self.address, Some(message.id));
                 let domain = self.address.domain().as_str();
@@ -673,17 +780,24 @@ impl Session {
             }
             previous = previous.max(message.id);
         }
-        // Without a subscription, the room can end before the account reads it again.
-        if is_active {
-            self.note_wrappers(room, stored, step);
-        } else {
-            self.forget_wrappers(|_, of| of == room, step);
-        }
+        self.note_wrappers(room, stored, step);
 
         self.take_ids(room, (0, batch.next.unwrap_or(batch.end)), step);
         self.deliver_offline(step);
         batch.next.is_some() || missed > self.position_in(room)
     }
+}
+
+/// The room and the number of the request, if this is an answer to the account with such an id.
+fn answer_number(answer: &Stanza, prefix: &str) -> Option<(BareJid, u64)> {
+    let is_answer = matches!(answer.kind, Kind::Iq(IqType::Result | IqType::Error))
+        && answer.to.as_ref().is_some_and(Jid::is_bare);
+    let from = answer
+        .from
+        .as_ref()
+        .filter(|it| is_answer && it.is_bare())?;
+    let number = answer.id.as_deref()?.strip_prefix(prefix)?.parse().ok()?;
+    Some((from.to_bare(), number))
 }
 
 /// The subscriptions among the states of an account, for its export.

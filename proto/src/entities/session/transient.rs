@@ -137,6 +137,7 @@ impl Session {
         self.end_overflowing(step);
         self.return_stored_wrappers(step);
         self.catch_up(step);
+        self.release_rooms(step);
         self.charge_fanout(&step.out.effects[first..], step);
 
         let is_plain = |effect: &Effect<Self>| match effect {

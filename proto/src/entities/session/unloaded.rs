@@ -11,7 +11,7 @@ use jid::Jid;
 use super::excerpt::is_presence_query;
 use crate::entities::events::is_wanted_offline;
 use crate::entities::pubsub::last;
-use crate::model::mucsub::Link;
+use crate::model::mucsub::{self, Link};
 use crate::model::options::{HostKind, Options};
 use crate::model::registries::Registries;
 use crate::stanza::{Facts, Kind, MessageType, PresenceType, Stanza};
@@ -53,7 +53,9 @@ impl Unloaded {
                 Self::Skip(None)
             }
             Some(HostKind::Rooms)
-                if (is_event(stanza) || Link::of_passed(stanza).is_some())
+                if (is_event(stanza)
+                    || Link::of_passed(stanza).is_some()
+                    || mucsub::removed_ids(stanza).is_some())
                     && !is_wanted_offline(stanza, options) =>
             {
                 Self::Skip(None)

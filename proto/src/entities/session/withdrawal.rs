@@ -33,7 +33,7 @@ pub(super) fn left_room(presence: &Stanza) -> Option<BareJid> {
     from.map(Jid::to_bare)
 }
 
-fn has_joined(client: &Resource, room: &BareJid) -> bool {
+pub(super) fn has_joined(client: &Resource, room: &BareJid) -> bool {
     let mut occupants = client.directed.iter();
     occupants.any(|it| it.as_bare_str() == room.as_str())
 }
@@ -121,6 +121,7 @@ impl Session {
                 && !stanza.facts.contains(Facts::RETRACT)
                 && stanza.from.as_ref().map(Jid::as_bare_str) == Some(room.as_str())
         };
+        self.return_withdrawn(sid, room, step);
         let is_changed = self.replace_queued(sid, step, |session, _, managed| {
             let mut replacements = withdrawn_answers(managed, &session.address, |it| it == room);
             let queue = managed.queue.iter().enumerate();

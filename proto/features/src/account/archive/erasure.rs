@@ -52,7 +52,8 @@ fn of_account(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError>
     if let Some(room) = iq.from.as_ref().filter(is_room).map(Jid::to_bare) {
         cx.session
             .erase_queued(|message| is_archived_by(&room, message), cx.step);
-        cx.session.erase_stored_wrappers(&room, cx.step);
+        cx.session
+            .erase_stored_wrappers(&room, is_archived_by, cx.step);
         return Ok(IqAnswer::Result(None));
     }
 

@@ -8,7 +8,8 @@ mod requests;
 mod unconfirmed;
 mod upgrades;
 
-use muster_proto::stanza::Stanza;
+use muster_proto::stanza::{IqType, Stanza};
+use muster_proto::xml::el;
 use muster_proto::{mucsub, ns};
 
 use crate::testing::{Client, World, new_world};
@@ -31,6 +32,10 @@ fn subscription(attributes: &str, nodes: &str) -> String {
         "<subscribe xmlns='{}' {attributes}>{events}</subscribe>",
         ns::MUCSUB
     )
+}
+
+fn destruction() -> String {
+    format!("<query xmlns='{}'><destroy/></query>", ns::MUC_OWNER)
 }
 
 /// The bodies and subjects of the wrapped messages.
@@ -144,6 +149,31 @@ impl Hall {
     fn offline_romeo(&mut self) {
         let romeo = self.subscriber(ROMEO, "messages");
         self.world.closes(romeo);
+    }
+
+    /// Juliet subscribes another user.
+    fn invites(&mut self, user: &str, nick: &str) {
+        let request = subscription(&format!("jid='{user}' nick='{nick}'"), "messages");
+        assert_has(&self.sets(self.juliet, &request), &["type='result'"]);
+    }
+
+    fn destroys(&mut self, client: Client) {
+        assert_has(&self.sets(client, &destruction()), &["type='result'"]);
+    }
+
+    /// An administrator erases the messages of the room.
+    fn erases(&mut self) {
+        let request = Stanza::iq(IqType::Set, "e", Some(&el("erase", ns::INSPECTION)));
+        let request = request.with_to(jid::Jid::new(HALL).unwrap());
+        let answer = self.world.node_asks(request).unwrap();
+        assert_eq!(answer.kind, muster_proto::stanza::Kind::Iq(IqType::Result));
+    }
+
+    /// A client of Romeo with stream management that is not yet available.
+    fn managed_romeo(&mut self) -> Client {
+        let romeo = self.world.bind("romeo@montague.lit/phone");
+        self.world.enables(romeo, true, None);
+        romeo
     }
 
     fn unsubscribes(&mut self, client: Client, attributes: &str) -> String {

@@ -112,3 +112,34 @@ fn a_chosen_room_is_no_stranger() {
         "{heard}"
     );
 }
+
+#[test]
+fn a_rule_that_stops_all_messages_ends_the_subscription() {
+    let closed = format!(
+        "[[rules]]\nname = 'closed'\nkinds = ['room']\nfrom = ['bob@capulet.lit']\nto = ['{HALL}']\naction = 'refuse'"
+    );
+    for rule in [STRANGERS, &closed] {
+        let mut world = crate::testing::new_world();
+        let ann = world.enter("ann@montague.lit/r");
+        let bob = online(&mut world, "bob");
+        subscribes(&mut world, ann, "ann");
+        let event = "<event node='urn:xmpp:mucsub:nodes:messages'/>";
+        let request = format!(
+            "<subscribe xmlns='{MUCSUB}' jid='bob@capulet.lit' nick='bob'>{event}</subscribe>"
+        );
+        answer(
+            &mut world,
+            ann,
+            &format!("<iq to='{HALL}' type='set' id='s'>{request}</iq>"),
+        );
+        let list = format!(
+            "<iq to='conference.capulet.lit' type='get' id='l'><subscriptions xmlns='{MUCSUB}'/></iq>"
+        );
+        assert!(answer(&mut world, bob, &list).contains(HALL));
+
+        set(&mut world, "capulet.lit", rule);
+        writes(&mut world, ann, "Hello");
+        assert!(!heard(&mut world, bob).contains("Hello"), "{rule}");
+        assert!(!answer(&mut world, bob, &list).contains(HALL), "{rule}");
+    }
+}

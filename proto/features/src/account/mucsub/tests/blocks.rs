@@ -12,48 +12,77 @@ impl Hall {
         let request = format!("<iq type='set' id='b'>{payload}</iq>");
         self.world.says(client, &request);
     }
-
-    /// Juliet subscribes another user.
-    fn invites(&mut self, user: &str, nick: &str) {
-        let request = subscription(&format!("jid='{user}' nick='{nick}'"), "messages");
-        assert_has(&self.sets(self.juliet, &request), &["type='result'"]);
-    }
 }
 
 #[test]
 fn the_end_of_a_block_delivers_no_message_of_its_time() {
-    for (blocked, is_invited) in [(HALL, false), (JULIET, false), (JULIET, true)] {
+    for blocked in [HALL, JULIET] {
         let mut hall = Hall::new();
-        let romeo = if is_invited {
-            let romeo = hall.world.enter("romeo@montague.lit/phone");
-            hall.invites(ROMEO, "romeo");
-            romeo
-        } else {
-            hall.configure(&[("whois", "anyone")]);
-            hall.subscriber(ROMEO, "messages")
-        };
+        hall.configure(&[("whois", "anyone")]);
+        let romeo = hall.subscriber(ROMEO, "messages");
 
         hall.changes_block(romeo, "block", blocked);
         hall.writes("Blocked");
         hall.changes_block(romeo, "unblock", blocked);
         hall.writes("After");
-        assert_eq!(hall.texts(romeo), ["After"], "{blocked}, {is_invited}");
+        assert_eq!(hall.texts(romeo), ["After"], "{blocked}");
     }
 }
 
 #[test]
-fn an_unblocked_room_delivers_no_message_that_came_while_the_user_was_offline() {
-    let mut hall = Hall::new();
-    let romeo = hall.subscriber(ROMEO, "messages");
-    hall.changes_block(romeo, "block", HALL);
-    hall.world.closes(romeo);
-    hall.writes("Blocked");
+fn a_block_stops_only_the_missed_messages_of_its_time() {
+    for blocked in [HALL, JULIET, "capulet.lit"] {
+        for is_lifted in [false, true] {
+            let mut hall = Hall::new();
+            hall.configure(&[("whois", "anyone")]);
+            hall.offline_romeo();
+            let writes_then = |hall: &mut Hall, text, name| {
+                hall.writes(text);
+                hall.world.wait(1);
+                let romeo = hall.world.bind("romeo@montague.lit/phone");
+                hall.changes_block(romeo, name, blocked);
+                hall.world.closes(romeo);
+                hall.world.lose_silently(&|it| it.as_str() == ROMEO);
+                hall.world.wait(1);
+            };
 
+            writes_then(&mut hall, "Before", "block");
+            writes_then(
+                &mut hall,
+                "Blocked",
+                if is_lifted { "unblock" } else { "block" },
+            );
+            hall.writes("After");
+            let expected = &["Before", "After"][..=usize::from(is_lifted)];
+            assert_eq!(hall.fetches(ROMEO), expected, "{blocked}");
+        }
+    }
+}
+
+#[test]
+fn a_block_of_the_inviter_silences_nobody_else() {
+    let mut hall = Hall::new();
+    hall.configure(&[("whois", "anyone")]);
+    let nurse = hall.subscriber(NURSE, "messages");
     let romeo = hall.world.bind("romeo@montague.lit/phone");
-    hall.changes_block(romeo, "unblock", HALL);
-    hall.world.closes(romeo);
-    hall.writes("After");
-    assert_eq!(hall.fetches(ROMEO), ["After"]);
+    hall.invites(ROMEO, "romeo");
+    hall.writes("Before");
+    hall.world.wait(1);
+
+    hall.changes_block(romeo, "block", JULIET);
+    hall.writes("Blocked");
+    hall.sends(nurse, "<body>Missed</body>");
+    hall.world.says(romeo, "<presence/>");
+    hall.writes("Blocked");
+    hall.sends(nurse, "<body>Live</body>");
+    assert_eq!(hall.texts(romeo), ["Before", "Missed", "Live"]);
+
+    // The blocked user cannot renew the subscription.
+    hall.unsubscribes(romeo, "");
+    hall.invites(ROMEO, "romeo");
+    hall.sends(nurse, "<body>Unwanted</body>");
+    assert!(hall.texts(romeo).is_empty());
+    assert!(!hall.lists(hall.juliet, HALL).contains(ROMEO));
 }
 
 #[test]

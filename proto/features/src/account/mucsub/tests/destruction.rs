@@ -1,13 +1,9 @@
 //! The messages that subscribers lack when their room is destroyed.
 
-use muster_proto::stanza::IqType;
-use muster_proto::xml::el;
+use muster_proto::accounts::Operation;
+use muster_proto::room::{DESTROYED_ROOMS, Input, MISSED_MESSAGES};
 
 use super::*;
-
-fn destruction() -> String {
-    format!("<query xmlns='{}'><destroy/></query>", ns::MUC_OWNER)
-}
 
 fn writes_numbers(hall: &mut Hall, count: usize) -> Vec<String> {
     let all: Vec<_> = (0..count).map(|it| it.to_string()).collect();
@@ -18,45 +14,88 @@ fn writes_numbers(hall: &mut Hall, count: usize) -> Vec<String> {
     all
 }
 
+impl Hall {
+    /// Whether the store has anything for the recipients.
+    fn keeps_messages(&self) -> bool {
+        let writes = self.world.store.writes();
+        let tables = [MISSED_MESSAGES.name, DESTROYED_ROOMS.name];
+        writes
+            .iter()
+            .any(|it| tables.contains(&it.key().collection))
+    }
+
+    /// Juliet creates a room of the same name.
+    fn reopens(&mut self) {
+        assert_has(&self.joins(self.juliet, "Juliet"), &["code='201'"]);
+        self.configure(&[("allow_subscription", "1"), ("persistentroom", "1")]);
+    }
+
+    /// The room loses its memory.
+    fn reloads(&mut self) {
+        self.world.lose_silently(&|it| it.as_str() == HALL);
+    }
+}
+
 #[test]
 fn missed_messages_arrive_once_and_before_the_notice_and_a_new_room_has_none() {
-    for destroyer in ["juliet@capulet.lit/desk", "admin@capulet.lit/desk"] {
-        let mut hall = Hall::new();
-        hall.writes("Before");
-        let nurse = hall.subscriber(NURSE, "messages");
-        let romeo = hall.subscriber(ROMEO, "messages config");
-        hall.writes("Read");
-        hall.world.closes(romeo);
-        let all = writes_numbers(&mut hall, 300);
-        hall.world.hears(nurse);
+    let mut hall = Hall::new();
+    hall.writes("Before");
+    let nurse = hall.subscriber(NURSE, "messages config");
+    let romeo = hall.subscriber(ROMEO, "messages config");
+    hall.writes("Read");
+    hall.world.closes(romeo);
+    let all = writes_numbers(&mut hall, 300);
+    hall.world.hears(nurse);
 
-        let destroyer = hall.world.enter(destroyer);
-        assert_has(&hall.sets(destroyer, &destruction()), &["type='result'"]);
-        assert!(hall.texts(nurse).is_empty());
+    hall.destroys(hall.juliet);
+    let heard = hall.heard(nurse);
+    assert!(
+        heard.contains("<destroy") && !heard.contains("<body"),
+        "{heard}"
+    );
 
-        assert_has(&hall.joins(hall.juliet, "Juliet"), &["code='201'"]);
-        hall.configure(&[("allow_subscription", "1"), ("persistentroom", "1")]);
-        let archive = hall.sets(hall.juliet, &format!("<query xmlns='{}'/>", ns::MAM));
-        assert!(
-            archive.contains("<fin") && !archive.contains("<body"),
-            "{archive}"
-        );
-        hall.writes("Another");
+    hall.reloads();
+    hall.reopens();
+    let archive = hall.sets(hall.juliet, &format!("<query xmlns='{}'/>", ns::MAM));
+    assert!(
+        archive.contains("<fin") && !archive.contains("<body"),
+        "{archive}"
+    );
+    hall.writes("Another");
 
-        let romeo = hall.logs_in(ROMEO);
-        let mut heard = hall.world.hears(romeo);
-        heard.retain(|it| it.child("event", ns::PUBSUB_EVENT).is_some());
-        let notice = heard.pop().unwrap().to_xml();
-        assert_has(&String::from_utf8(notice).unwrap(), &["<destroy"]);
-        assert_eq!(texts(&heard), all);
-        let first = mucsub::unwrap(&heard[0]).unwrap().to_xml();
-        let whole = String::from_utf8(heard[0].to_xml()).unwrap();
-        assert_eq!(whole.matches(&format!("to='{ROMEO}")).count(), 2, "{whole}");
-        assert!(!String::from_utf8(first).unwrap().contains("juliet@"));
+    let romeo = hall.logs_in(ROMEO);
+    let mut heard = hall.world.hears(romeo);
+    heard.retain(|it| it.child("event", ns::PUBSUB_EVENT).is_some());
+    let notice = heard.pop().unwrap().to_xml();
+    assert_has(&String::from_utf8(notice).unwrap(), &["<destroy"]);
+    assert_eq!(texts(&heard), all);
+    let whole = String::from_utf8(heard[0].to_xml()).unwrap();
+    assert_eq!(whole.matches(&format!("to='{ROMEO}")).count(), 2, "{whole}");
+    assert!(!whole.contains("juliet@"), "{whole}");
 
-        hall.world.closes(romeo);
-        assert!(hall.fetches(ROMEO).is_empty());
+    hall.world.closes(romeo);
+    assert!(hall.fetches(ROMEO).is_empty());
+    assert!(!hall.keeps_messages());
+}
+
+#[test]
+fn neither_their_size_nor_a_full_offline_store_limits_the_missed_messages() {
+    let mut hall = Hall::new();
+    hall.world.options.limits.offline_messages_max = 10;
+    hall.offline_romeo();
+    for _ in 0..10 {
+        let chat = format!("<message to='{ROMEO}' type='chat'><body>Hist</body></message>");
+        hall.says(hall.juliet, &chat);
     }
+    let all: Vec<_> = (0..100).map(|it| format!("{it:050000}")).collect();
+    for text in &all {
+        hall.sends(hall.juliet, &format!("<body>{text}</body>"));
+        hall.world.wait(60);
+    }
+
+    hall.destroys(hall.juliet);
+    hall.reloads();
+    assert!(hall.fetches(ROMEO) == all);
 }
 
 #[test]
@@ -67,17 +106,14 @@ fn a_former_subscriber_gets_only_the_messages_of_the_subscription_that_remain() 
     hall.writes("Oops");
     hall.affiliate(ROMEO, "outcast");
     hall.writes("After");
-    hall.sends(
-        hall.juliet,
-        "<retract xmlns='urn:xmpp:message-retract:1' id='Oops'/>",
-    );
+    hall.sends(hall.juliet, RETRACTION);
 
-    hall.sets(hall.juliet, &destruction());
+    hall.destroys(hall.juliet);
     assert_eq!(hall.fetches(ROMEO), ["Kept"]);
 }
 
 #[test]
-fn a_repeated_destruction_repeats_no_message_and_a_late_one_arrives() {
+fn a_repeated_destruction_repeats_no_message_and_a_late_one_is_refused() {
     let mut hall = Hall::new();
     hall.offline_romeo();
     hall.writes("Early");
@@ -86,32 +122,134 @@ fn a_repeated_destruction_repeats_no_message_and_a_late_one_arrives() {
     hall.world.store_waits();
     hall.sets(desk, &destruction());
     hall.sets(desk, &destruction());
-    hall.writes("Late");
+    hall.sends(hall.juliet, "<body>Late</body>");
     hall.world.store_answers();
-    assert_eq!(hall.fetches(ROMEO), ["Early", "Late"]);
+    assert_has(&hall.heard(hall.juliet), &["type='error'"]);
+    assert_eq!(hall.fetches(ROMEO), ["Early"]);
 }
 
 #[test]
-fn the_newest_messages_fill_the_offline_store() {
+fn a_login_during_the_destruction_loses_nothing() {
     let mut hall = Hall::new();
-    hall.world.options.limits.offline_messages_max = 10;
     hall.offline_romeo();
-    let all = writes_numbers(&mut hall, 30);
+    let all = writes_numbers(&mut hall, 150);
+    let romeo = hall.world.bind("romeo@montague.lit/phone");
 
+    hall.world.store_waits();
+    hall.world.says(romeo, "<presence/>");
     hall.sets(hall.juliet, &destruction());
-    assert_eq!(hall.fetches(ROMEO), all[20..]);
+    hall.world.store_answers();
+    assert_eq!(hall.texts(romeo), all);
 }
 
 #[test]
-fn erased_messages_do_not_arrive() {
+fn unacknowledged_messages_outlive_their_room_and_their_session() {
+    for is_occupant in [false, true] {
+        let mut hall = Hall::new();
+        hall.offline_romeo();
+        let romeo = hall.managed_romeo();
+        hall.world.says(romeo, "<presence/>");
+        if is_occupant {
+            hall.joins(romeo, "romeo");
+        }
+        hall.writes("One");
+        hall.writes("Two");
+        hall.destroys(hall.juliet);
+        hall.world.closes(romeo);
+
+        let romeo = hall.managed_romeo();
+        hall.world.says(romeo, "<presence/>");
+        assert_eq!(hall.texts(romeo), ["One", "Two"], "{is_occupant}");
+        hall.world.closes(romeo);
+        assert_eq!(hall.fetches(ROMEO), ["One", "Two"], "{is_occupant}");
+        assert!(!hall.keeps_messages());
+    }
+}
+
+#[test]
+fn each_user_gets_the_messages_of_the_own_rooms_of_one_name() {
     let mut hall = Hall::new();
     hall.offline_romeo();
-    hall.writes("Erased");
-    let erase = Stanza::iq(IqType::Set, "e", Some(&el("erase", ns::INSPECTION)));
-    let room: jid::BareJid = HALL.parse().unwrap();
-    hall.world.node_asks(erase.with_to(room)).unwrap();
-    hall.writes("Closed");
+    hall.writes("First");
+    hall.destroys(hall.juliet);
 
-    hall.sets(hall.juliet, &destruction());
-    assert_eq!(hall.fetches(ROMEO), ["Closed"]);
+    hall.reopens();
+    for (user, nick) in [(ROMEO, "romeo"), (NURSE, "nurse")] {
+        hall.world.account(user);
+        hall.invites(user, nick);
+    }
+    hall.writes("Second");
+    hall.destroys(hall.juliet);
+
+    hall.reloads();
+    hall.reopens();
+    hall.invites(ROMEO, "romeo");
+    hall.writes("Third");
+    assert_eq!(hall.fetches(NURSE), ["Second"]);
+    assert_eq!(hall.fetches(ROMEO), ["First", "Second", "Third"]);
+    assert!(!hall.keeps_messages());
+}
+
+#[test]
+fn the_removal_of_an_account_ends_its_access() {
+    let mut hall = Hall::new();
+    hall.offline_romeo();
+    hall.writes("Secret");
+    hall.destroys(hall.juliet);
+    assert!(hall.keeps_messages());
+
+    let romeo = ROMEO.parse().unwrap();
+    hall.world.operate(&romeo, Operation::Remove).unwrap();
+    assert!(!hall.keeps_messages());
+}
+
+#[test]
+fn an_erasure_removes_the_missed_messages_before_and_after_the_destruction() {
+    for is_before in [true, false] {
+        let mut hall = Hall::new();
+        hall.offline_romeo();
+        hall.writes("Erased");
+        if is_before {
+            hall.erases();
+        }
+        hall.destroys(hall.juliet);
+        if !is_before {
+            hall.erases();
+        }
+
+        assert!(!hall.world.store.has(MISSED_MESSAGES.name, HALL));
+        assert!(hall.fetches(ROMEO).is_empty());
+    }
+}
+
+#[test]
+fn an_administrator_leaves_only_the_notice_unless_the_room_is_the_own() {
+    for is_owner in [false, true] {
+        let mut hall = Hall::new();
+        if is_owner {
+            hall.affiliate("admin@capulet.lit", "owner");
+        }
+        let romeo = hall.subscriber(ROMEO, "messages config");
+        hall.world.closes(romeo);
+        hall.writes("Spam");
+
+        let admin = hall.world.enter("admin@capulet.lit/desk");
+        hall.destroys(admin);
+        let romeo = hall.logs_in(ROMEO);
+        let heard = hall.heard(romeo);
+        assert_has(&heard, &["<destroy"]);
+        assert_eq!(heard.contains("Spam"), is_owner, "{heard}");
+    }
+}
+
+#[test]
+fn the_default_limits_of_the_archive_remove_no_missed_message() {
+    let mut hall = Hall::new();
+    hall.offline_romeo();
+    let all = writes_numbers(&mut hall, 300);
+
+    hall.world.step_clock(3_650 * 86_400);
+    hall.world.room_input(HALL, Input::CheckArchive);
+    hall.reloads();
+    assert_eq!(hall.fetches(ROMEO), all);
 }

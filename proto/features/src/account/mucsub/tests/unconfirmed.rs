@@ -1,21 +1,12 @@
 //! Messages that a client gets out of order, or does not confirm.
 
-use jid::{BareJid, Jid};
+use jid::BareJid;
 use muster_proto::session::offline::OFFLINE;
-use muster_proto::stanza::IqType;
 use muster_proto::store::Page;
-use muster_proto::xml::el;
 
 use super::*;
 
 impl Hall {
-    /// A client of Romeo with stream management that is not yet available.
-    fn managed_romeo(&mut self) -> Client {
-        let romeo = self.world.bind("romeo@montague.lit/phone");
-        self.world.enables(romeo, true, None);
-        romeo
-    }
-
     /// Whether Romeo's account has this text, in memory or in the store.
     fn romeo_keeps(&self, text: &str) -> bool {
         let state = serde_json::to_string(self.world.session(ROMEO).unwrap()).unwrap();
@@ -111,8 +102,7 @@ fn an_erasure_reaches_the_disconnected_client_of_a_present_or_former_subscriber(
         }
         assert!(hall.romeo_keeps("<body>Secret"));
 
-        let erase = Stanza::iq(IqType::Set, "e", Some(&el("erase", ns::INSPECTION)));
-        hall.world.node_asks(erase.with_to(Jid::new(HALL).unwrap()));
+        hall.erases();
         assert!(!hall.romeo_keeps("<body>Secret"), "former: {is_former}");
     }
 }
@@ -130,9 +120,75 @@ fn an_administrators_destruction_erases_at_occupants_who_never_subscribed() {
         assert!(hall.romeo_keeps("<body>Secret"));
 
         let desk = hall.world.enter(&format!("{destroyer}@capulet.lit/desk"));
-        let request = format!("<query xmlns='{}'><destroy/></query>", ns::MUC_OWNER);
-        assert_has(&hall.sets(desk, &request), &["type='result'"]);
+        hall.destroys(desk);
         assert_eq!(hall.romeo_keeps("<body>Secret"), is_kept, "{destroyer}");
-        assert_eq!(hall.fetches(NURSE), ["Secret"], "{destroyer}");
+        assert_eq!(hall.fetches(NURSE) == ["Secret"], is_kept, "{destroyer}");
     }
+}
+
+/// Romeo has fetched two messages, and has acknowledged neither.
+fn with_fetched_messages(is_former: bool) -> (Hall, Client) {
+    let mut hall = Hall::new();
+    hall.offline_romeo();
+    hall.writes("Oops");
+    hall.writes("Kept");
+    if is_former {
+        hall.unsubscribes(hall.juliet, &format!("jid='{ROMEO}'"));
+    }
+
+    let romeo = hall.managed_romeo();
+    hall.world.says(romeo, "<presence/>");
+    assert_eq!(hall.texts(romeo), ["Oops", "Kept"]);
+    (hall, romeo)
+}
+
+#[test]
+fn removals_reach_fetched_messages_after_the_subscription_the_session_or_the_node() {
+    for (is_former, is_crash) in [(true, false), (false, true), (true, true)] {
+        for is_erasure in [false, true] {
+            let (mut hall, romeo) = with_fetched_messages(is_former);
+            if is_crash {
+                hall.world.lose_silently(&|it| it.as_str() == ROMEO);
+            } else {
+                hall.world.closes(romeo);
+            }
+
+            let case = format!("former: {is_former}, crash: {is_crash}");
+            if is_erasure {
+                hall.erases();
+                assert!(!hall.romeo_keeps("<body>"), "{case}");
+                assert!(hall.fetches(ROMEO).is_empty(), "{case}");
+            } else {
+                hall.sends(hall.juliet, RETRACTION);
+                assert_eq!(hall.fetches(ROMEO), ["Kept"], "{case}");
+            }
+        }
+    }
+}
+
+#[test]
+fn a_retraction_reaches_the_disconnected_client_of_a_present_or_former_subscriber() {
+    for is_former in [false, true] {
+        let (mut hall, romeo) = with_fetched_messages(is_former);
+        hall.world.leaves(romeo);
+        hall.sends(hall.juliet, RETRACTION);
+        assert!(hall.romeo_keeps("<body>Kept"));
+        assert!(!hall.romeo_keeps("<body>Oops"), "former: {is_former}");
+    }
+}
+
+#[test]
+fn a_disconnected_occupant_who_is_banned_gets_the_earlier_messages() {
+    let mut hall = Hall::new();
+    hall.offline_romeo();
+    let romeo = hall.managed_romeo();
+    hall.joins(romeo, "romeo");
+    hall.world.leaves(romeo);
+    hall.writes("Early");
+    hall.affiliate(ROMEO, "outcast");
+    hall.writes("Late");
+
+    let desk = hall.world.bind("romeo@montague.lit/desk");
+    hall.world.says(desk, "<presence/>");
+    assert_eq!(hall.texts(desk), ["Early"]);
 }
