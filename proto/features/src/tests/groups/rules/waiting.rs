@@ -6,11 +6,15 @@ use super::*;
 
 const BOB: &str = "bob@capulet.lit";
 
-/// Cat and then Ann write to Bob. Ann also invites him to a room.
+/// Cat and then Ann write to Bob. Ann also invites him to a room that shows her address.
 fn write_to_bob(world: &mut World, ann: Client, cat: Client) {
     world.says(cat, &chat(BOB, "lunch"));
     world.says(ann, &chat(BOB, "secret"));
     join(world, ann, HALL);
+    let field = "<field var='muc#roomconfig_whois'><value>anyone</value></field>";
+    let form = format!("<x xmlns='jabber:x:data' type='submit'>{field}</x>");
+    let request = format!("<query xmlns='{MUC_OWNER}'>{form}</query>");
+    world.says(ann, &set_iq(HALL, &request));
     world.says(ann, &invite(BOB));
 }
 
