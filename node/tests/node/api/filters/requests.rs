@@ -261,6 +261,7 @@ fn a_request_in_a_room_of_another_server_holds_only_its_occupant() {
     let mut juliet = scene.user("juliet");
     let mut other = scene.other();
     juliet.say(&enter(&format!("tomb@{OTHER}/Juliet"), "pass"));
+    other.until("<presence");
     other.until(" from='");
     let to = other.until("'");
 
@@ -288,6 +289,11 @@ fn a_request_in_a_room_of_another_domain_holds_only_its_occupant() {
     let list = json!({ "rules": [rules()[0]] });
     assert_eq!(scene.status("PUT", "/rules?domain=capulet.lit", list), 200);
     assert_eq!(scene.status("POST", "/rooms", json!({ "jid": TOMB })), 201);
+    for jid in [JULIET, "romeo@other.lit", "paris@other.lit"] {
+        let member = json!({ "jid": jid, "affiliation": "member" });
+        let path = format!("/rooms/{TOMB}/affiliations");
+        assert_eq!(scene.status("POST", &path, member), 200);
+    }
 
     let mut juliet = scene.user("juliet");
     juliet.ask(&enter(&format!("{TOMB}/Juliet"), "pass"), &["<subject"]);
