@@ -21,8 +21,8 @@ use crate::sites::{User, account, room};
 
 /// The numbers of the accounts.
 const NUMBERS: [usize; 3] = [300, 301, 302];
-/// The time limit for the last messages. An account repeats a lost read within it.
-const CATCH_UP_TIME_MAX: Duration = Duration::from_secs(15);
+/// The time limit for the last messages. An account repeats a lost read after ten seconds.
+const CATCH_UP_TIME_MAX: Duration = Duration::from_secs(45);
 
 /// The names of the accounts.
 pub(crate) fn users() -> [String; 3] {

@@ -22,6 +22,8 @@ use crate::store::{Page, StoreError};
 const BATCH_MAX: usize = 100;
 /// An answer ends when its messages have so many bytes.
 const BATCH_BYTES_MAX: usize = 256 * 1024;
+/// It also ends at `sites.sender_bytes_max` divided by this number. Wrappers enlarge the messages.
+const OUTBOX_DIVISOR: u64 = 8;
 
 /// All that decides which messages of a room one user gets, and in which form.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -250,9 +252,13 @@ impl Room {
             entries.reverse();
         }
 
+        // The outbox for another site would refuse a larger answer each time.
+        let share = step.options.links.sender_bytes_max / OUTBOX_DIVISOR;
+        let bytes_max =
+            usize::try_from(share).map_or(BATCH_BYTES_MAX, |it| it.min(BATCH_BYTES_MAX));
         let mut bytes = 0;
         let fits = |(_, xml): &&(u64, Vec<u8>)| {
-            let fits = bytes < BATCH_BYTES_MAX;
+            let fits = bytes < bytes_max;
             bytes += xml.len();
             fits
         };

@@ -253,6 +253,7 @@ fn a_block_of_the_inviter_does_not_stop_the_rest_of_the_archive() {
 /// The clock stands still during the pages, so one request to each room for each page would exceed
 /// the budget of the account.
 #[test]
+#[ignore = "slow: make test-all"]
 fn an_app_with_200_rooms_pages_through_its_archive_within_the_default_budget() {
     let mut hall = Hall::new();
     let romeo = hall.subscriber(ROMEO, "messages");
