@@ -22,7 +22,7 @@ pub static OPERATIONS: &[Operation] = operations! {
     /// and says what has changed. A refused request changes nothing. 409: the lists are full, a
     /// nickname is taken, a user cannot have the affiliation, or the room would lose its last owner.
     put "/rooms/{jid}" by_path(Scope::Rooms) => declarations::room;
-    /// Destroys a room (XEP-0045 §10.9).
+    /// Destroys a room (XEP-0045 §10.9), and erases the messages that its subscribers have missed.
     delete "/rooms/{jid}" by_path(Scope::Rooms) => rooms::remove;
     /// The configuration form of a room, without its password.
     get "/rooms/{jid}/configuration" by_path(Scope::Read) => room_admin::configuration;

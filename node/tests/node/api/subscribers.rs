@@ -74,3 +74,37 @@ fn an_administrator_subscribes_users_who_get_the_messages_after_a_restart() {
             .contains("urn:xmpp:mucsub:nodes:messages")
     );
 }
+
+#[test]
+fn a_back_end_destroys_a_room_as_its_owner_and_can_still_erase_the_missed_messages() {
+    let mut api = start("");
+    let closed = "attic@conference.capulet.lit";
+    for (room, body) in [(closed, "Erased"), (HALL, "Supper")] {
+        let path = format!("/rooms/{room}");
+        let declaration = json!({
+            "values": { "allow_subscription": ["1"] },
+            "affiliations": [{ "jid": JULIET, "affiliation": "owner" }],
+        });
+        api.does("PUT", "/rooms/{jid}", &path, declaration);
+        let nurse = json!({ "jid": NURSE, "nick": "Nurse" });
+        api.does("POST", ROUTE, &format!("{path}/subscribers"), nurse);
+        let message = json!({ "to": room, "body": body });
+        api.does("POST", "/messages", "/messages", message);
+
+        let payload = "<query xmlns='http://jabber.org/protocol/muc#owner'><destroy/></query>";
+        let request = json!({ "type": "set", "to": room, "payload": payload });
+        let path = format!("/accounts/{JULIET}/requests");
+        let answer = api.does("POST", "/accounts/{jid}/requests", &path, request);
+        assert_eq!(answer["type"], "result");
+    }
+
+    api.restart();
+    let path = format!("/rooms/{closed}/archive");
+    api.does("DELETE", "/rooms/{jid}/archive", &path, Value::Null);
+    let mut client = api.bind(NURSE, "phone");
+    client.say("<presence/>");
+    let mut heard = client.until("Supper");
+    client.say("<iq type='set' id='q'><query xmlns='urn:xmpp:mam:2'/></iq>");
+    heard += &client.until("<fin");
+    assert!(!heard.contains("Erased"), "{heard}");
+}

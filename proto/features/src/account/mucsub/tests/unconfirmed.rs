@@ -9,7 +9,7 @@ use super::*;
 impl Hall {
     /// Whether Romeo's account has this text, in memory or in the store.
     fn romeo_keeps(&self, text: &str) -> bool {
-        let state = serde_json::to_string(self.world.session(ROMEO).unwrap()).unwrap();
+        let state = serde_json::to_string(&self.world.session(ROMEO)).unwrap();
         let account = BareJid::new(ROMEO).unwrap();
         let page = Page {
             limit: 10,
