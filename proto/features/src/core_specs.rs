@@ -2,8 +2,10 @@
 //! its announcements.
 
 use minidom::Element;
+use muster_proto::form::Field;
 use muster_proto::hooks::{AddressKind, Feature, Hooks, Spec};
 use muster_proto::ns;
+use muster_proto::room::space::{SPACE_FIELD, Space};
 use muster_proto::session::manage;
 use muster_proto::xml::{Build, el};
 
@@ -57,6 +59,27 @@ impl Feature for StreamLimits {
     }
 }
 
+/// Publish-subscribe nodes that group rooms: see [`muster_proto::room::space`].
+pub struct Spaces;
+
+impl Feature for Spaces {
+    fn spec(&self) -> Spec {
+        Spec::xep("XEP-0503", "0.2.0", "Server-side spaces")
+    }
+
+    fn register(&self, hooks: &mut Hooks) {
+        const LABEL: &str = "Associated pubsub node";
+
+        hooks.room_setting(Field::text(SPACE_FIELD).label(LABEL), |uri| {
+            Space::parse(uri).is_some()
+        });
+        hooks.room_info(|room, with_content| {
+            let uri = room.setting(SPACE_FIELD).filter(|_| with_content)?;
+            Some(Field::text("muc#roominfo_pubsub").label(LABEL).value(uri))
+        });
+    }
+}
+
 /// Specifications that the state machines implement.
 pub(super) const CORE: [Spec; 9] = [
     rfc("RFC 6120", "XMPP: Core"),
@@ -92,7 +115,7 @@ macro_rules! elsewhere {
 
         /// All features of this file.
         pub(super) fn all() -> Vec<Box<dyn Feature>> {
-            vec![Box::new(StreamManagement), Box::new(StreamLimits), $(Box::new($name)),*]
+            vec![Box::new(StreamManagement), Box::new(StreamLimits), Box::new(Spaces), $(Box::new($name)),*]
         }
     };
 }

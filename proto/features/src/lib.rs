@@ -91,7 +91,6 @@ features! {
         hats: Hats;
         channel_search: ChannelSearch;
         slow_mode: SlowMode;
-        spaces: Spaces;
         mentions: Mentions;
         room_activity: RoomActivity;
         room_avatar: RoomAvatar;

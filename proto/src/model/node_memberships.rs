@@ -34,6 +34,33 @@ pub enum Affiliation {
     Owner,
 }
 
+impl Affiliation {
+    const NAMES: [(&'static str, Self); 6] = [
+        ("outcast", Self::Outcast),
+        ("none", Self::None),
+        ("member", Self::Member),
+        ("publish-only", Self::PublishOnly),
+        ("publisher", Self::Publisher),
+        ("owner", Self::Owner),
+    ];
+
+    /// The value of the `affiliation` attribute.
+    pub fn name(self) -> &'static str {
+        Self::NAMES
+            .iter()
+            .find(|(_, known)| *known == self)
+            .map_or("", |(name, _)| name)
+    }
+
+    /// Reads the value of the attribute.
+    pub fn parse(name: &str) -> Option<Self> {
+        Self::NAMES
+            .iter()
+            .find(|(known, _)| *known == name)
+            .map(|(_, affiliation)| *affiliation)
+    }
+}
+
 /// A requested subscription (XEP-0060 §4.2).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]

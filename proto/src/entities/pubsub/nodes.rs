@@ -32,33 +32,6 @@ pub const ITEMS_MAX: usize = 1_000;
 /// store for each reader.
 pub const LAST_BYTES_MAX: usize = 4 * 1024;
 
-impl Affiliation {
-    const NAMES: [(&'static str, Self); 6] = [
-        ("outcast", Self::Outcast),
-        ("none", Self::None),
-        ("member", Self::Member),
-        ("publish-only", Self::PublishOnly),
-        ("publisher", Self::Publisher),
-        ("owner", Self::Owner),
-    ];
-
-    /// The value of the `affiliation` attribute.
-    pub fn name(self) -> &'static str {
-        Self::NAMES
-            .iter()
-            .find(|(_, known)| *known == self)
-            .map_or("", |(name, _)| name)
-    }
-
-    /// Reads the value of the attribute.
-    pub fn parse(name: &str) -> Option<Self> {
-        Self::NAMES
-            .iter()
-            .find(|(known, _)| *known == name)
-            .map(|(_, affiliation)| *affiliation)
-    }
-}
-
 /// All nodes of an account, or one node of a service.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]

@@ -18,6 +18,7 @@ mod quota;
 mod registering;
 mod removing;
 mod scaling;
+mod spaces;
 mod storing;
 mod strangers;
 mod talking;
