@@ -267,10 +267,12 @@ async fn check_readable(
         return Ok(());
     };
 
-    let (before, after) = (
-        uses_beyond_older_nodes(config),
-        uses_beyond_older_nodes(&new),
-    );
+    // The previewed configuration still shares the domains that are in use.
+    let mut changed = new.config;
+    changed.options.registries.domains = new.domains.into();
+
+    let before = uses_beyond_older_nodes(config);
+    let after = uses_beyond_older_nodes(&changed);
     let added = after.difference(&before).next();
     added.map_or(Ok(()), |what| require_readers(system, what))
 }

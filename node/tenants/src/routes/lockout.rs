@@ -76,6 +76,7 @@ pub(super) async fn check_settings(
     let Some(new) = editor.preview(edit, is_of_logins).await? else {
         return Ok(());
     };
+    let new = new.config;
     let roles = &new.options.roles;
 
     let mut removed_sources = Vec::new();

@@ -40,6 +40,7 @@ mod tasks;
 mod tenants;
 mod tickets;
 mod top;
+mod upgrades;
 mod usage;
 
 use std::net::{SocketAddr, TcpListener};

@@ -7,7 +7,7 @@ use muster_actors::storage::Storage;
 use muster_base::sealing::SealingKey;
 use muster_cluster::simulation::random;
 use muster_config::cluster_keys::{self, Values};
-use muster_config::{Config, HIDDEN};
+use muster_config::{Combined, Config, HIDDEN};
 use muster_proto::choices;
 use muster_proto::revisions::{self, Revision, Stored};
 use muster_proto::store::{CLUSTER, StoreError};
@@ -213,7 +213,7 @@ impl<'a> Editor<'a> {
         &self,
         edit: &Edit<'_>,
         is_of_interest: impl Fn(&str) -> bool,
-    ) -> Result<Option<Config>, StoreError> {
+    ) -> Result<Option<Combined>, StoreError> {
         let old = match self.read().await {
             Err(StoreError::Damaged(_)) => return Ok(None),
             read => read?,
@@ -225,7 +225,7 @@ impl<'a> Editor<'a> {
 
         let new = self.edited(&old, &Revision::by(""), edit).ok();
         let usable = new.and_then(|new| Usable::of(self.config, self.effective(&new)).ok());
-        Ok(usable.map(|it| it.combined.config))
+        Ok(usable.map(|it| it.combined))
     }
 
     /// The inner error is the number of the last revision, which that of the draft does not exceed.
