@@ -260,7 +260,11 @@ def use_room(stage, kind):
         stage.ask(f"{kind}: {name} lists the members", name, "get", admin("affiliation='member'"), room)
     for name in ("ben", "ann"):
         invitation = f"<message to='{room}' id='app-invitation'><x xmlns='{MUC}#user'><invite to='{IDA}'><reason>Come</reason></invite></x></message>"
-        stage.send(f"{kind}: {name} invites", name, invitation)
+        stage.clients[name].send(invitation)
+        # The room first stores the new member, and answers a ping meanwhile.
+        if (kind, name) == ("private", "ann"):
+            stage.clients["ida"].first(".//{*}invite")
+        stage.record(f"{kind}: {name} invites", name, room)
     stage.send(f"{kind}: an administrator joins", "cat", join(room, "cat", "sesame", history=False))
     if kind == "moderated":
         stage.ask(f"{kind}: a visitor gets voice", "cat", "set", admin("nick='eve' role='participant'"), room)
