@@ -70,7 +70,8 @@ pub struct Plan {
     /// or small outboxes.
     pub platform: bool,
     /// The room `r0` has subscribers at all sites. Not with a recovery, which loses messages, and
-    /// not without faults, when a body must cross each link only once.
+    /// not without faults, when a body must cross each link only once. Not with small outboxes,
+    /// which the last messages would fill.
     pub has_subscribers: bool,
 }
 
@@ -146,7 +147,7 @@ impl Plan {
             small_outboxes: seed % 20 == 2,
             two_versions: false,
             platform: seed % 11 == 10,
-            has_subscribers: !matches!(seed % 10, 0 | 9),
+            has_subscribers: !matches!(seed % 10, 0 | 9) && seed % 20 != 2,
         }
     }
 

@@ -1,4 +1,4 @@
-//! A subscriber's own archive while a subscribed room cannot be read.
+//! A subscriber's account reads a room of another site.
 
 use muster_actors::storage::Batch;
 use muster_proto::room::AFFILIATIONS;
@@ -8,7 +8,8 @@ use muster_simulation::Element;
 use super::*;
 
 /// Juliet has subscribed to a room of another site. It has one message, and a chat has a later one.
-async fn juliet_with_two_messages(world: &World) -> User {
+/// Returns Romeo, who has written both, and Juliet.
+async fn with_two_messages(world: &World) -> (User, User) {
     let romeo = world.user(VERONA, "romeo").await;
     let juliet = world.user(MANTUA, "juliet").await;
     let subscription = |jid: &str, nick: &str| {
@@ -28,7 +29,7 @@ async fn juliet_with_two_messages(world: &World) -> User {
     juliet.expect("in-the-room").await;
     romeo.chat(juliet.bare(), "in-the-chat");
     juliet.expect("in-the-chat").await;
-    juliet
+    (romeo, juliet)
 }
 
 /// The answer to a query of the user's archive, and its results as one text.
@@ -45,7 +46,7 @@ async fn query(user: &User, with: Option<&str>) -> (Element, String) {
 #[test]
 fn a_query_during_a_cut_gets_a_temporary_error_and_no_page_with_a_gap() {
     simulate(Layout::default(), async |world| {
-        let juliet = juliet_with_two_messages(&world).await;
+        let (_, juliet) = with_two_messages(&world).await;
 
         // The first query waits for the room. The second finds the link down.
         world.cut_off(MANTUA);
@@ -69,7 +70,7 @@ fn a_query_during_a_cut_gets_a_temporary_error_and_no_page_with_a_gap() {
 #[test]
 fn a_damaged_room_does_not_stop_the_rest_of_the_archive() {
     simulate(Layout::default(), async |world| {
-        let juliet = juliet_with_two_messages(&world).await;
+        let (_, juliet) = with_two_messages(&world).await;
         let key = AFFILIATIONS.key(room("hall"));
         let damage = Write::SetField(key, account("tybalt"), b"{".into());
         let store = world.site(VERONA).store;
@@ -83,5 +84,29 @@ fn a_damaged_room_does_not_stop_the_rest_of_the_archive() {
 
         let (answer, _) = query(&juliet, Some(&room("hall"))).await;
         assert!(answer.has("type='cancel'"), "{}", answer.xml);
+    });
+}
+
+#[test]
+fn missed_messages_pass_an_outbox_that_is_smaller_than_all_of_them() {
+    let layout = Layout {
+        configure: |_, options| options.links.sender_bytes_max = 8_000,
+        ..Layout::default()
+    };
+    simulate(layout, async |world| {
+        let (romeo, juliet) = with_two_messages(&world).await;
+        drop(juliet);
+        let texts = Vec::from_iter((0..30).map(|it| format!("missed-{it}-")));
+        for text in &texts {
+            sleep(seconds(1)).await;
+            romeo.say(&room("hall"), text);
+            romeo.expect(text).await;
+        }
+
+        let juliet = world.connect(MANTUA, 0, "juliet", "r").await.unwrap();
+        juliet.send("<presence/>");
+        for text in &texts {
+            juliet.expect(text).await;
+        }
     });
 }
