@@ -16,7 +16,7 @@ use muster_cluster::{NodeId, RegisterError, admission};
 use muster_config::Config;
 use muster_proto::accounts::{AccountQuery, Selection};
 use muster_proto::authorization::IssuingToken;
-use muster_proto::room::ROOMS;
+use muster_proto::room::{DESTROYED_ROOMS, ROOMS};
 use muster_proto::site::homes::{HomeCounts, stored};
 use muster_proto::site::membership::check_addresses;
 use muster_proto::site::table::{RECOVERY_KEY, SITES};
@@ -314,8 +314,10 @@ async fn local_names(
     for domain in system.options().domains.iter() {
         let accounts = AccountQuery::list(&domain.name, Selection::All, range.clone());
         found.extend(system.providers().select(accounts).await?);
-        let rooms = ROOMS.name_set().names(&domain.conference, range.clone());
-        found.extend(system.providers().select(rooms).await?);
+        for rooms in [ROOMS.name_set(), DESTROYED_ROOMS.name_set()] {
+            let rooms = rooms.names(&domain.conference, range.clone());
+            found.extend(system.providers().select(rooms).await?);
+        }
         if found.len() >= limit {
             break;
         }

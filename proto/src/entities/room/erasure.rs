@@ -67,6 +67,7 @@ impl Room {
         }
 
         self.erase_at_occupants(step);
+        self.erase_at(self.recipients(), step);
         if self.subject.message.is_some() {
             self.remove_subject(step);
         }
@@ -81,7 +82,7 @@ impl Room {
     pub(super) fn erase_at_occupants(&self, step: &mut Step<'_, Self>) {
         let occupants = self.occupants.iter().map(|it| &it.user);
         let subscribers = self.subscriber_records().map(|it| it.0);
-        self.erase_at(occupants.chain(subscribers).chain(self.recipients()), step);
+        self.erase_at(occupants.chain(subscribers), step);
     }
 
     /// Asks the local accounts and the external domains of these users to erase the messages that

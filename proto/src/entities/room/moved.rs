@@ -20,7 +20,7 @@ pub(crate) fn has_foreign_stanza(room: &BareJid, table: &str, value: &[u8]) -> b
         |xml: &[u8]| Stanza::parse(xml).is_ok_and(|stanza| !is_message_of(room, &stanza));
     let subject = || serde_json::from_slice::<StoredRoom>(value).ok()?.subject;
 
-    (table == HISTORY.name && is_foreign(value))
+    ([HISTORY.name, super::MISSED_MESSAGES.name].contains(&table) && is_foreign(value))
         || (table == ROOM.name && subject().is_some_and(|xml| is_foreign(xml.as_bytes())))
 }
 

@@ -346,6 +346,15 @@ impl Room {
         self.is_destruction_by_admin(iq, env) && !iq.from.as_ref().is_some_and(is_owner)
     }
 
+    /// Whether the stanza asks for a destruction that leaves messages for subscribers.
+    pub fn would_leave_messages(&self, iq: &Stanza, env: &Env<'_>) -> bool {
+        let query = iq.is_request().then(|| iq.child("query", ns::MUC_OWNER));
+        let query = query.flatten();
+        query.is_some_and(|it| it.has_child("destroy", ns::MUC_OWNER))
+            && !self.is_erasure(iq, env)
+            && self.owed_subscribers().next().is_some()
+    }
+
     /// Begins the destruction.
     fn destroy(&mut self, iq: Stanza, destroy_element: Element, step: &mut Step<'_, Self>) {
         let scan = RemainsScan::default();
@@ -403,15 +412,19 @@ impl Room {
         if self.config.persistent {
             writes.extend(self.remove_all_writes(step));
             writes.push(self.ended_rights_write(scan.remains, step));
-            writes.extend(recipients.iter().flat_map(|it| self.recipient_writes(it)));
         }
-        if is_erasure && (self.config.persistent || self.recipients().next().is_some()) {
-            writes.push(MISSED_MESSAGES.clear(&self.address));
+        if let Some(recipients) = &recipients {
+            // A batch for two stores can fail in part. So the archive goes only after the store has
+            // the recipients.
+            writes
+                .retain(|it| ![HISTORY.name, MISSED_MESSAGES.name].contains(&it.key().collection));
+            writes.extend(self.recipient_writes(recipients));
         }
 
         self.store_then(writes, iq, step, move |room, iq, step| {
             if let Some(recipients) = recipients {
                 room.change_state::<Recipients>(&RecipientChange::Replaced(recipients), step);
+                step.persist(vec![HISTORY.clear(&room.address)]);
             }
             if is_erasure {
                 room.erase_at_occupants(step);

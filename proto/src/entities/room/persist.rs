@@ -94,6 +94,8 @@ impl StoredRoom {
 pub(super) struct Findings {
     /// The list of rooms still lists a temporary room that ended with its node.
     has_stale_listing: bool,
+    /// A crash has ended a destruction before it removed the archive.
+    has_stale_archive: bool,
     /// The creator has too many persistent rooms, so this one does not become
     /// persistent by default.
     pub(super) stays_temporary: bool,
@@ -146,6 +148,8 @@ impl Room {
             self.findings.has_stale_listing = listing.into_document()?.is_some();
             let mut fields = states.into_map()?;
             fields.retain(|(name, _)| name.starts_with(Recipients::NAME));
+            self.findings.has_stale_archive =
+                !fields.is_empty() && !history.into_page()?.is_empty();
             return self.features.restore(owner, fields);
         };
 
@@ -472,6 +476,9 @@ impl Room {
         writes.extend(self.quota_release_write());
         if let Some(recipients) = self.features.get() {
             writes.extend(self.recipient_writes(recipients));
+        } else {
+            // A failed destruction can have left a part of its copy.
+            writes.push(super::MISSED_MESSAGES.clear(&self.address));
         }
         // With several sites, this lets the site release the room's name.
         writes.extend(env.options.name_check(&self.address, env.date));
@@ -548,10 +555,14 @@ impl Room {
         self.stage() == Stage::Open && !self.config.persistent && self.is_findable()
     }
 
-    /// Removes a temporary room that ended with its node from the list of rooms.
+    /// Removes a temporary room that ended with its node from the list of rooms. It also completes
+    /// an interrupted destruction.
     pub(super) fn unlist_lost_room(&mut self, step: &mut Step<'_, Self>) {
         if std::mem::take(&mut self.findings.has_stale_listing) {
             step.persist(vec![self.unlisting()]);
+        }
+        if std::mem::take(&mut self.findings.has_stale_archive) {
+            step.persist(vec![HISTORY.clear(&self.address)]);
         }
     }
 }

@@ -56,7 +56,8 @@ impl Access {
     /// Adds the access to a later room of the same name. The stricter anonymity applies to both.
     pub(super) fn followed_by(self, later: Self) -> Self {
         let mut periods = [self.periods, later.periods].concat();
-        periods.drain(..periods.len().saturating_sub(PERIODS_MAX));
+        // Whoever takes the name must not displace the earlier messages.
+        periods.truncate(PERIODS_MAX * PERIODS_MAX);
         Self {
             periods,
             inviter: later.inviter,

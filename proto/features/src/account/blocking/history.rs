@@ -28,6 +28,7 @@ pub(super) struct BlockHistory(VecDeque<Entry>);
 impl State for BlockHistory {
     type Change = Vec<Entry>;
     const NAME: &'static str = "blocking-history";
+    const IS_RESTORED: bool = true;
 
     fn apply(&mut self, entries: Vec<Entry>) {
         self.0.extend(entries);

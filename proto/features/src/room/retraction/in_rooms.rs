@@ -104,6 +104,17 @@ pub(super) fn register(hooks: &mut Hooks) {
     hooks.state::<Removed>();
     hooks.state::<Tasks>();
     hooks.room_filter(RoomFilter::Outgoing, check);
+    // The tasks end with the room, so the messages for its subscribers would keep their text.
+    hooks.room_filter(RoomFilter::Incoming, |cx, stanza| {
+        if cx.room.features.get::<Tasks>().is_some()
+            && cx.room.would_leave_messages(stanza, cx.step)
+        {
+            let text = "The room is still removing a retracted message. Please try again.";
+            Verdict::Refuse(Condition::ResourceConstraint.text(text))
+        } else {
+            Verdict::Pass
+        }
+    });
     hooks.on_room(RoomHookPoint::MessageSent, |cx, event| {
         if let RoomEvent::MessageSent { message, is_kept } = *event
             && let Some(mut target) = target(cx.room, message)

@@ -253,3 +253,38 @@ fn the_default_limits_of_the_archive_remove_no_missed_message() {
     hall.reloads();
     assert_eq!(hall.fetches(ROMEO), all);
 }
+
+#[test]
+fn the_removal_of_a_later_room_leaves_the_messages_of_the_earlier_one() {
+    let mut hall = Hall::new();
+    hall.offline_romeo();
+    hall.writes("Kept");
+    hall.destroys(hall.juliet);
+    assert!(
+        !hall
+            .world
+            .store
+            .has(muster_proto::archive::HISTORY.name, HALL)
+    );
+
+    hall.reopens();
+    let admin = hall.world.enter("admin@capulet.lit/desk");
+    hall.destroys(admin);
+    assert_eq!(hall.fetches(ROMEO), ["Kept"]);
+}
+
+#[test]
+fn no_destruction_overtakes_a_retraction() {
+    let mut hall = Hall::new();
+    hall.offline_romeo();
+    hall.writes("Oops");
+    let all = writes_numbers(&mut hall, 60);
+
+    hall.world.store_waits();
+    hall.sends(hall.juliet, RETRACTION);
+    let answer = hall.sets(hall.juliet, &destruction());
+    assert_has(&answer, &["<resource-constraint"]);
+    hall.world.store_answers();
+    hall.destroys(hall.juliet);
+    assert_eq!(hall.fetches(ROMEO), all);
+}
