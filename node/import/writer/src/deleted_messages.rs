@@ -14,7 +14,7 @@ use muster_proto::options::HostKind;
 use muster_proto::store::{FieldRange, Write};
 
 use super::differences::OldServer;
-use super::ledger::MAY_BE_DAMAGED;
+use super::ledger::{IMPORTS, Listing, MAY_BE_DAMAGED};
 use super::messages::{BATCH_WRITES_MAX, LAST, is_excerpt, kind_of, log_of};
 use super::parts::Part;
 use super::report::Outcome;
@@ -27,17 +27,19 @@ pub(super) const SUM: &str = "\nsum";
 /// only these fractions of the time, at both ends.
 const FRACTIONS: [u64; 2] = [256, 16];
 /// The number of ids that one read of the source returns, unless a single archive has more.
-const IDS_MAX: u64 = 8 << 20;
-/// The first and the largest number of names in one read of an index.
+const IDS_MAX: u64 = 2 << 20;
+/// The first and the largest number of names in one read of an index. The pages grow quickly,
+/// because Redis reads all names for each.
 const FIRST_PAGE_SIZE: usize = 64;
-const PAGE_SIZE_MAX: usize = 1 << 14;
+const PAGE_SIZE_MAX: usize = 1 << 20;
 /// With fewer missing messages, a source never counts as incomplete.
 const MISSING_MIN: u64 = 100;
 
 /// The imported messages of one archive.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct Checksum {
-    /// The sum of [`Summary::weight`] for the old ids that are numbers.
+    /// The sum of [`Summary::weight`] for the old ids that are numbers. After a complete
+    /// comparison, it includes the rows of the source that cannot be imported.
     sum: u64,
     /// The digest of the format of their source. It is `u64::MAX` if they have several.
     format: u64,
@@ -76,6 +78,8 @@ impl Checksum {
 #[derive(Default)]
 pub(super) struct Inventory {
     archives: HashMap<BareJid, SourceArchive>,
+    /// The highest id in the source.
+    newest: u64,
     /// The owners with unreadable messages: see [`muster_import::Damage::Archive`].
     pub damaged: BTreeSet<String>,
     /// The checksums that a dry run would have stored.
@@ -100,6 +104,8 @@ struct Comparison {
     stored: Checksum,
     /// The store has no checksum, so `stored` only shows the number of messages.
     is_estimate: bool,
+    /// The highest id in the whole source.
+    newest: u64,
     /// The ids that a dry run has counted as removed.
     counted: HashSet<u64>,
 }
@@ -151,8 +157,9 @@ impl Import<'_> {
             let ids: Vec<u64> = whole.filter_map(|it| it.id.parse().ok()).collect();
             if !ids.is_empty() {
                 let position = self.spool.borrow_mut().push(&ids)?;
-                let archives = &mut self.inventory.borrow_mut().archives;
-                let archive = archives.entry(owner).or_default();
+                let mut inventory = self.inventory.borrow_mut();
+                inventory.newest = ids.iter().copied().fold(inventory.newest, u64::max);
+                let archive = inventory.archives.entry(owner).or_default();
                 archive.sum += ids.into_iter().map(Summary::weight).sum::<u64>();
                 archive.ids.push(position);
             }
@@ -193,6 +200,7 @@ impl Import<'_> {
     async fn differing_archives(&self, coverage: &Coverage) -> Result<Vec<Comparison>> {
         let mut inventory = self.inventory.take();
         for (address, summary) in &coverage.summaries {
+            inventory.newest = inventory.newest.max(summary.newest);
             if let Ok(owner) = BareJid::of(&address.name, &address.domain) {
                 let archive = inventory.archives.entry(owner).or_default();
                 archive.sum = archive.sum.saturating_add(summary.sum);
@@ -226,19 +234,37 @@ impl Import<'_> {
 
         let mut all = Vec::new();
         for (domain, (total, open)) in domains {
-            let lacking = |it: &Comparison| it.stored.sum.saturating_sub(it.source.sum);
-            let missing = open.iter().map(lacking).sum::<u64>() / Summary::UNIT;
-            let is_incomplete = missing >= MISSING_MIN && missing * 2 >= total / Summary::UNIT;
-            if is_incomplete && !self.settings.removes_missing {
-                self.report.warn(format!(
-                    "The source lacks at least half of the imported messages of {domain}, so they all stay. \
+            match self.doubt(total, &open).await? {
+                Some(doubt) => self.report.warn(format!(
+                    "The source {doubt} of {domain}, so they all stay. \
                      If the old server has deleted them, add --remove-missing."
-                ));
-            } else {
-                all.extend(open);
+                )),
+                None => all.extend(open),
             }
         }
         Ok(all)
+    }
+
+    /// Why the source of a domain may be incomplete. `total` is the sum of all its checksums.
+    async fn doubt(&self, total: u64, open: &[Comparison]) -> Result<Option<&'static str>> {
+        let lacking = |it: &Comparison| it.stored.sum.saturating_sub(it.source.sum);
+        let missing = open.iter().map(lacking).sum::<u64>() / Summary::UNIT;
+        if self.settings.removes_missing || missing < MISSING_MIN {
+            return Ok(None);
+        }
+        if missing * 2 >= total / Summary::UNIT {
+            return Ok(Some("lacks at least half of the imported messages"));
+        }
+
+        let mut newer = 0;
+        for some in open.chunks(CONCURRENT_MAX) {
+            let reads = some
+                .iter()
+                .map(|it| self.old_ids(&it.owner, it.newest.saturating_add(1), None));
+            let found = try_join_all(reads).await?;
+            newer += found.iter().map(|ids| ids.len() as u64).sum::<u64>();
+        }
+        Ok((newer >= MISSING_MIN).then_some("is older than the imported messages"))
     }
 
     /// The domain and the comparison of an archive, if sources of this format have filled it.
@@ -282,6 +308,7 @@ impl Import<'_> {
             source: SourceArchive::default(),
             stored,
             is_estimate: known.is_none(),
+            newest: inventory.newest,
             counted: HashSet::new(),
         };
         Ok(Some((domain.name.clone(), comparison)))
@@ -363,27 +390,41 @@ impl Import<'_> {
         let mut imported = self.old_ids(owner, 0, Some(margins.before)).await?;
         imported.extend(self.old_ids(owner, margins.since, None).await?);
         imported.retain(|id| !archive.counted.contains(id));
+        imported.sort_unstable();
+        let is_gone = |id: &u64| present.binary_search(id).is_err();
+        let gone = Vec::from_iter(imported.iter().copied().filter(is_gone));
 
-        // A complete comparison also corrects the checksum.
+        // A complete comparison corrects the checksum, so that the next run needs none. That run
+        // adds the messages that have arrived since the first read.
         let before = archive.stored;
-        if margins == Margins::default() {
-            archive.stored.sum = imported.iter().copied().map(Summary::weight).sum();
+        let is_complete = margins == Margins::default();
+        if is_complete {
+            let is_read = |id: &&u64| **id <= archive.newest || imported.binary_search(id).is_ok();
+            let ids = present.iter().filter(is_read).chain(&gone);
+            archive.stored.sum = ids.copied().map(Summary::weight).sum();
         }
-        let mut gone = imported;
-        gone.retain(|id| present.binary_search(id).is_err());
-        // The checksum alone is no reason to interrupt a user.
-        if gone.is_empty() && (archive.stored == before || self.target.has_nodes().await?)
-            || !self.take_out_of_service(owner).await?
-        {
+        if gone.is_empty() {
+            // No node reads the checksum, so the owner stays in service.
+            let checksum = (archive.stored != before).then(|| archive.stored.write(owner));
+            self.target.write("", Vec::from_iter(checksum));
+            return Ok(());
+        }
+        if !self.take_out_of_service(owner).await? {
             return Ok(());
         }
 
-        let log = log_of(archive.is_room);
-        let is_exact = !archive.is_estimate || margins == Margins::default();
-        if gone.is_empty() {
-            let checksum = archive.stored.write(owner);
-            self.target.write(owner.as_str(), vec![checksum]);
+        // Another source can still have these messages, so its checkpoint no longer covers the owner.
+        if let Some(listing) = self.listing(owner).await? {
+            let listing = Listing {
+                series: None,
+                ..listing
+            };
+            let write = IMPORTS.set(owner.domain().as_str(), owner, &listing);
+            self.target.write("", vec![write]);
         }
+
+        let log = log_of(archive.is_room);
+        let is_exact = !archive.is_estimate || is_complete;
         for some in gone.chunks(BATCH_WRITES_MAX / 2) {
             let entries = ARCHIVE_IDS.get_many(owner, some.iter().map(u64::to_string));
             let mut writes = Vec::new();
@@ -396,10 +437,8 @@ impl Import<'_> {
             self.target.write(owner.as_str(), writes);
         }
 
-        if !gone.is_empty() {
-            let kind = kind_of(archive.is_room);
-            self.report.count(kind, Outcome::Removed, gone.len());
-        }
+        let kind = kind_of(archive.is_room);
+        self.report.count(kind, Outcome::Removed, gone.len());
         if self.settings.is_dry_run {
             archive.counted.extend(gone);
         }
@@ -431,7 +470,7 @@ impl Import<'_> {
                 }
             }
             range.after = names.pop().unwrap_or_default();
-            range.limit = (range.limit * 4).min(PAGE_SIZE_MAX);
+            range.limit = (range.limit * 16).min(PAGE_SIZE_MAX);
         }
         Ok(ids)
     }

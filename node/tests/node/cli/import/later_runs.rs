@@ -2,6 +2,7 @@
 //! logic, so the tests use SQLite. `tests/import/mariadb.py` uses a server.
 
 use muster_proto::archive::HISTORY;
+use muster_proto::archive::imported::ARCHIVE_IDS;
 use muster_proto::hooks::FEATURES;
 
 use super::subscriptions::{bodies, receive_before, server_with_tokens};
@@ -396,6 +397,16 @@ fn a_deletion_is_found_in_an_archive_without_a_checksum_and_beside_a_lost_messag
 
     old.import(&["--accept-data-loss"]);
     assert_eq!([old.texts("ann"), old.texts("eve")], ["1 3", "4 6"]);
+
+    // Both checksums now equal the sums of the source, and show the next deletion.
+    let sum = |name: &str| {
+        let field = ARCHIVE_IDS.get(format!("{name}@{DOMAIN}"), "\nsum");
+        old.server.read(field).unwrap().0 >> 32
+    };
+    assert_eq!([sum("ann"), sum("eve")], [2, 3]);
+    old.sql("DELETE FROM archive WHERE id IN (3, 4)");
+    old.import(&["--accept-data-loss"]);
+    assert_eq!([old.texts("ann"), old.texts("eve")], ["1", "6"]);
 }
 
 #[test]
@@ -415,6 +426,33 @@ fn messages_stay_if_the_source_may_be_incomplete() {
 
     old.import(&["--remove-missing"]);
     assert_eq!(count(), 10);
+}
+
+#[test]
+fn an_older_source_loses_no_message() {
+    let old = Move::of_ejabberd(&Vec::from_iter(1..=250));
+    let count = || old.server.read(ARCHIVE.count("ann@montague.lit"));
+    let import_dump = |newest: u32| {
+        let row = |id| {
+            format!(
+                "INSERT INTO archive (username, server_host, timestamp, peer, xml) \
+                 VALUES ('ann', '{DOMAIN}', {}, 'bob@{DOMAIN}', '<message/>');\n",
+                time(id)
+            )
+        };
+        old.server
+            .import_dump(&String::from_iter((1..=newest).map(row)))
+    };
+    import_dump(250);
+    let report = import_dump(140);
+    assert!(report.contains("is older") && count() == 250, "{report}");
+
+    // A few missing messages count as deleted, and return with a source that has them.
+    old.import(&[]);
+    import_dump(240);
+    assert_eq!(count(), 240);
+    assert_eq!(old.reads(&[]), [10, 240]);
+    assert_eq!(count(), 250);
 }
 
 #[test]
