@@ -10,6 +10,7 @@ use crate::model::runtime_settings::LiveSettings;
 use crate::model::suspension::SuspensionReason;
 use crate::model::topology::Sites;
 use crate::model::versions::Versions;
+use crate::ns;
 use crate::stanza::{Condition, Kind, PresenceType, Stanza, StanzaError};
 
 /// This node's copies of stored data. Clones share them.
@@ -163,7 +164,10 @@ impl Registries {
                 None
             }
             Kind::Iq(_) | Kind::Presence(_) => of(&stanza.to),
-            Kind::Message(_) => of(&stanza.to).or_else(|| of(&stanza.from)),
+            // A room's status of a subscription is only for the account, and no client gets it.
+            Kind::Message(_) => of(&stanza.to).or_else(|| {
+                of(&stanza.from).filter(|_| stanza.child("status", ns::SUBSCRIBERS).is_none())
+            }),
         };
         text.map(|text| Condition::ServiceUnavailable.text(text))
     }

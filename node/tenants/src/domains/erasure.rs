@@ -175,10 +175,19 @@ impl Erasure<'_> {
         self.retire(conference).await?;
         let rooms = self
             .drain(ROOMS.table, conference, async |room, _| {
-                self.destroy_room(room).await
+                self.destroy_room(room).await?;
+                self.erase_missed_messages(room).await
             })
             .await?;
         if rooms.is_break() {
+            return Ok(());
+        }
+        let destroyed = self
+            .drain(DESTROYED_ROOMS.table, conference, async |room, _| {
+                self.erase_missed_messages(room).await
+            })
+            .await?;
+        if destroyed.is_break() {
             return Ok(());
         }
         let nodes = self
@@ -189,13 +198,11 @@ impl Erasure<'_> {
         if nodes.is_break() {
             return Ok(());
         }
-        // The ledgers of imported rooms and nodes outlive them, and so do missed messages.
-        for (index, service) in [
-            (IMPORTS.table, conference),
-            (IMPORTS.table, pubsub),
-            (DESTROYED_ROOMS.table, conference),
-        ] {
-            let rest = self.drain(index, service, async |_, _| Ok(())).await?;
+        // The ledgers of imported rooms and nodes outlive them.
+        for service in [conference, pubsub] {
+            let rest = self
+                .drain(IMPORTS.table, service, async |_, _| Ok(()))
+                .await?;
             if rest.is_break() {
                 return Ok(());
             }
@@ -385,6 +392,11 @@ impl Erasure<'_> {
             &el("query", ns::MUC_OWNER).child(el("destroy", ns::MUC_OWNER)),
         )
         .await
+    }
+
+    /// Erases what destroyed rooms of this name keep. Their recipients can belong to other domains.
+    async fn erase_missed_messages(&self, room: &str) -> Result<(), DomainError> {
+        self.request(room, &el("erase", ns::INSPECTION)).await
     }
 
     async fn delete_node(&self, address: &str, listing: &[u8]) -> Result<(), DomainError> {

@@ -68,6 +68,7 @@ impl Room {
 
         self.erase_at_occupants(step);
         self.erase_at(self.recipients(), step);
+        self.trim_copy(u64::MAX, step);
         if self.subject.message.is_some() {
             self.remove_subject(step);
         }

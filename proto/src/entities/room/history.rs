@@ -367,6 +367,7 @@ impl Room {
 
     /// Removes the oldest messages of an archive that exceeds a limit.
     pub(super) fn check_archive(&mut self, step: &mut Step<'_, Self>) {
+        self.expire_copy(step);
         if self.exists() && self.config.persistent {
             crate::entities::archive::check_limits(self, step);
         }

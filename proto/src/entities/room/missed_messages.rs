@@ -20,6 +20,8 @@ use crate::entities::hooks::State;
 use crate::entities::hooks::state::by_address;
 use crate::entities::machine::{Env, Step};
 use crate::model::accounts::references;
+use crate::model::archive::{Limits, next_id};
+use crate::model::mucsub::Status;
 use crate::stanza::Stanza;
 use crate::store::Write;
 use crate::store::catalogue::Damaged;
@@ -28,7 +30,7 @@ crate::store::table! {
     /// The messages for the recipients, with their ids from the archive. The room removes the log.
     pub MISSED_MESSAGES: Log<Stanza> = "missed-messages", crate::base::codecs::STANZA,
     owner: Room, removal: Keep, moved: Yes, readers: None, damaged: Skip, flags: [WithArchives];
-    /// The addresses of a conference service that have recipients. The room removes its field.
+    /// The addresses of a conference service that have a copy. The room removes its field.
     pub DESTROYED_ROOMS: Map<BareJid, ()> = "rooms-destroyed", Codec::EMPTY,
     owner: Domain, removal: Keep, moved: Yes, readers: None, damaged: Skip, flags: [Paged]
 }
@@ -42,7 +44,7 @@ const UNTIL_FIELD: &str = "@";
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Recipients {
     by_user: BTreeMap<BareJid, Access>,
-    /// The newest id of those rooms.
+    /// The newest id of those rooms. Under a legal hold, it outlives the recipients, as the log does.
     until: u64,
 }
 
@@ -63,9 +65,6 @@ impl State for Recipients {
             RecipientChange::Removed(user) => {
                 self.by_user.remove(&user);
             }
-        }
-        if self.by_user.is_empty() {
-            self.until = 0;
         }
     }
 
@@ -102,7 +101,7 @@ impl Room {
         self.features.get::<Recipients>()?.by_user.get(user)
     }
 
-    /// The newest id of the destroyed rooms that have recipients, or 0.
+    /// The newest id of the destroyed rooms that have a copy, or 0.
     pub(super) fn destroyed_until(&self) -> u64 {
         self.features.get::<Recipients>().map_or(0, |it| it.until)
     }
@@ -206,15 +205,60 @@ impl Room {
             self.recipient_write(user.as_str(), None),
             references::write(user, &self.address, REFERENCE, false),
         ];
-        if self.recipients().next().is_none() {
-            writes.extend([
-                MISSED_MESSAGES.clear(&self.address),
-                self.recipient_write(UNTIL_FIELD, None),
-                DESTROYED_ROOMS.remove(self.address.domain().as_str(), &self.address),
-            ]);
-            // With several sites, this lets the site release the room's name.
-            writes.extend(step.options.name_check(&self.address, step.date));
-        }
+        writes.extend(self.end_unused_copy(step));
         step.persist(writes);
+    }
+
+    /// Removes a recipient, and tells the account if the room has nothing else for it.
+    pub(super) fn release_recipient(&mut self, user: &BareJid, step: &mut Step<'_, Self>) {
+        self.remove_recipient(user, step);
+        if self.subscriber(user).is_none() {
+            step.route(Status::Gone.notice(&self.address, user));
+        }
+    }
+
+    /// Removes the messages up to this id, and the recipients who have no later ones.
+    pub(super) fn trim_copy(&mut self, last: u64, step: &mut Step<'_, Self>) {
+        let until = self.destroyed_until();
+        if until == 0 {
+            return;
+        }
+
+        let mut writes = vec![MISSED_MESSAGES.trim(&self.address, last.min(until))];
+        writes.extend(self.end_unused_copy(step));
+        step.persist(writes);
+
+        let has_none = |user: &&BareJid| self.recipient(user).is_some_and(|it| it.end() <= last);
+        let finished: Vec<_> = self.recipients().filter(has_none).cloned().collect();
+        for user in &finished {
+            self.release_recipient(user, step);
+        }
+    }
+
+    /// Applies the maximum age of the archive to the copy.
+    pub(super) fn expire_copy(&mut self, step: &mut Step<'_, Self>) {
+        let now = next_id(0, step.options.retention_clock.date(step.clocks()));
+        let oldest = Limits::of(step.options, &self.address).oldest(now);
+        // A destruction that is in progress would store the recipients again.
+        if oldest > 0 && !self.writing.is_busy() {
+            self.trim_copy(oldest - 1, step);
+        }
+    }
+
+    /// Ends a copy that has neither recipients nor a legal hold. Returns the writes that remove it.
+    fn end_unused_copy(&mut self, step: &mut Step<'_, Self>) -> Vec<Write> {
+        if self.recipients().next().is_some() || step.options.is_held(&self.address) {
+            return vec![];
+        }
+
+        self.change_state::<Recipients>(&RecipientChange::Replaced(Recipients::default()), step);
+        let mut writes = vec![
+            MISSED_MESSAGES.clear(&self.address),
+            self.recipient_write(UNTIL_FIELD, None),
+            DESTROYED_ROOMS.remove(self.address.domain().as_str(), &self.address),
+        ];
+        // With several sites, this lets the site release the room's name.
+        writes.extend(step.options.name_check(&self.address, step.date));
+        writes
     }
 }

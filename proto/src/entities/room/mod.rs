@@ -640,7 +640,7 @@ impl Room {
         // messages.
         let is_for_recipients = match payload {
             Some((ns::SUBSCRIBERS, _)) => true,
-            Some((ns::INSPECTION, "erase")) => self.recipients().next().is_some(),
+            Some((ns::INSPECTION, "erase")) => self.destroyed_until() > 0,
             _ => false,
         };
         if !is_for_recipients && !self.is_found_by(&user, step) {

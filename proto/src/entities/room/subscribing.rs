@@ -16,7 +16,7 @@ use super::{Room, Stage};
 use crate::entities::machine::{Env, Step};
 use crate::model::accounts::references::is_local;
 use crate::model::authorization::Requester;
-use crate::model::mucsub::{self, ALLOW_FIELD, Status, Subscription};
+use crate::model::mucsub::{self, ALLOW_FIELD, Subscription};
 use crate::model::versions::RELEASE_0_2;
 use crate::ns;
 use crate::stanza::{Condition, Stanza, StanzaError};
@@ -305,10 +305,7 @@ impl Room {
             .recipient(user)
             .is_some_and(|it| Some(it.end()) <= position)
         {
-            self.remove_recipient(user, step);
-            if self.subscriber(user).is_none() {
-                step.route(Status::Gone.notice(&self.address, user));
-            }
+            self.release_recipient(user, step);
         }
 
         answer_when_stored(vec![], iq.result(None), step);

@@ -11,7 +11,7 @@ use jid::BareJid;
 
 use crate::entities::archive::{ARCHIVE_SIZE, StoredSize};
 use crate::entities::machine::{Order, Read};
-use crate::entities::room::ROOMS;
+use crate::entities::room::{DESTROYED_ROOMS, ROOMS};
 use crate::model::accounts::{AccountEnvironment, AccountQuery, Message, Selection};
 use crate::model::archive::last_sweep::Progress;
 pub use crate::model::archive::last_sweep::{ARCHIVE_SWEEP, STEP, is_needed};
@@ -63,9 +63,48 @@ pub async fn step(
     if kind == HostKind::Users && after.is_empty() {
         files::expire(host, name, name).await?;
     }
+    if kind == HostKind::Rooms && after.is_empty() && limits.oldest(now) > 0 {
+        check_destroyed_rooms(host, name).await?;
+    }
     progress.after = visit_after(after).await?;
     host.write(vec![ARCHIVE_SWEEP.put(name, &progress)]).await?;
     Ok(progress.after.is_some())
+}
+
+/// Orders a check of each destroyed room that keeps missed messages.
+async fn check_destroyed_rooms(
+    host: &impl AccountEnvironment,
+    name: &str,
+) -> Result<(), StoreError> {
+    let mut after = String::new();
+    loop {
+        let range = FieldRange {
+            after,
+            limit: AT_ONCE,
+            ..FieldRange::default()
+        };
+        let names = DESTROYED_ROOMS.name_set().names(name, range);
+        let rooms = names.read(host).await?;
+        let Some(last) = rooms.last() else {
+            return Ok(());
+        };
+        after = last.clone();
+
+        let pause: Duration = rooms.iter().map(|_| PAUSE).sum();
+        let orders: Vec<_> = rooms
+            .iter()
+            .filter_map(|room| BareJid::stored(room).ok())
+            .filter(|room| is_here(host, room))
+            .map(|room| Message::Order(room, Order::CheckArchive))
+            .collect();
+        host.deliver(orders).await;
+        host.sleep(pause).await;
+    }
+}
+
+fn is_here(host: &impl AccountEnvironment, address: &BareJid) -> bool {
+    let options = host.options();
+    matches!(options.location(address), Location::Here) && !options.is_moving(address)
 }
 
 /// One page of a host's addresses, and the position of the next page. `read` asks the store or the
@@ -125,11 +164,8 @@ async fn examine(
     addresses: impl Iterator<Item = BareJid>,
     kind: HostKind,
 ) -> Result<(), StoreError> {
-    let options = host.options();
     let is_account = kind == HostKind::Users;
-    let is_here = |address: &BareJid| {
-        matches!(options.location(address), Location::Here) && !options.is_moving(address)
-    };
+    let is_here = |address: &BareJid| is_here(host, address);
     let mut open = Vec::from_iter(addresses.filter(is_here).map(|address| (address, None)));
     for (account, _) in open.iter().filter(|_| is_account) {
         files::expire(host, account.as_str(), account.domain().as_str()).await?;

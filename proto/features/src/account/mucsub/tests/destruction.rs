@@ -1,9 +1,14 @@
 //! The messages that subscribers lack when their room is destroyed.
 
 use muster_proto::accounts::Operation;
+use muster_proto::archive::{DAY, sweep};
+use muster_proto::domains::DomainState;
+use muster_proto::options::{Domain, HostKind};
 use muster_proto::room::{DESTROYED_ROOMS, Input, MISSED_MESSAGES};
+use muster_proto::stanza::MessageType;
 
 use super::*;
+use crate::testing::accounts::finish;
 
 fn writes_numbers(hall: &mut Hall, count: usize) -> Vec<String> {
     let all: Vec<_> = (0..count).map(|it| it.to_string()).collect();
@@ -28,6 +33,18 @@ impl Hall {
     fn reopens(&mut self) {
         assert_has(&self.joins(self.juliet, "Juliet"), &["code='201'"]);
         self.configure(&[("allow_subscription", "1"), ("persistentroom", "1")]);
+    }
+
+    /// Days pass, and then the daily pass runs.
+    fn sweeps_after(&mut self, days: u64) {
+        self.world.now.0 += days * DAY / 1_000;
+        self.reloads();
+        let host = self.world.host();
+        let name = "conference.capulet.lit";
+        finish(sweep::step(&host, name, HostKind::Rooms, async |_| {
+            Ok(None)
+        }))
+        .unwrap();
     }
 
     /// The room loses its memory.
@@ -287,4 +304,82 @@ fn no_destruction_overtakes_a_retraction() {
     hall.world.store_answers();
     hall.destroys(hall.juliet);
     assert_eq!(hall.fetches(ROMEO), all);
+}
+
+#[test]
+fn the_copy_loses_its_expired_messages_and_ends_with_the_last_one() {
+    for (days, rest) in [(2, vec!["New"]), (4, vec![])] {
+        let mut hall = Hall::new();
+        hall.world.options.archive_days_max = 3;
+        hall.offline_romeo();
+        hall.writes("Old");
+        hall.world.now.0 += 2 * DAY / 1_000;
+        hall.writes("New");
+        hall.destroys(hall.juliet);
+
+        hall.sweeps_after(days);
+        assert_eq!(hall.keeps_messages(), !rest.is_empty());
+        assert_eq!(hall.fetches(ROMEO), rest);
+    }
+}
+
+#[test]
+fn a_legal_hold_keeps_the_copy_without_recipients() {
+    for is_erased in [false, true] {
+        let mut hall = Hall::new();
+        hall.world.options.archive_days_max = 1;
+        hall.offline_romeo();
+        hall.writes("Held");
+        hall.destroys(hall.juliet);
+
+        hall.world.options.legal_hold = [HALL.to_owned()].into();
+        assert_eq!(hall.fetches(ROMEO), ["Held"]);
+        hall.sweeps_after(2);
+        assert!(hall.world.store.has(MISSED_MESSAGES.name, HALL));
+
+        hall.world.options.legal_hold.clear();
+        if is_erased {
+            hall.erases();
+        } else {
+            hall.sweeps_after(2);
+        }
+        assert!(!hall.keeps_messages());
+    }
+}
+
+/// The removal of a domain also sends this request.
+#[test]
+fn an_erasure_ends_the_recipients_and_releases_their_notices() {
+    let mut hall = Hall::new();
+    let romeo = hall.subscriber(ROMEO, "messages config");
+    hall.world.closes(romeo);
+    hall.writes("Erased");
+    hall.destroys(hall.juliet);
+    hall.reloads();
+
+    hall.erases();
+    assert!(!hall.keeps_messages());
+    let romeo = hall.world.bind("romeo@montague.lit/phone");
+    hall.world.says(romeo, "<presence/>");
+    let heard = hall.heard(romeo);
+    assert_has(&heard, &["<destroy"]);
+    assert!(!heard.contains("Erased"), "{heard}");
+}
+
+#[test]
+fn a_removed_domain_sends_other_domains_only_the_status_of_a_subscription() {
+    let hall = Hall::new();
+    let options = &hall.world.options;
+    let domain = Domain {
+        state: DomainState::Removing,
+        ..Domain::clone(&options.domain("capulet.lit").unwrap())
+    };
+    options.domains.apply([(domain.name.clone(), Some(domain))]);
+
+    let message = Stanza::message(MessageType::Normal)
+        .with_from(jid::Jid::new(HALL).unwrap())
+        .with_to(jid::Jid::new(ROMEO).unwrap());
+    assert!(options.refusal_while_inactive(&message).is_some());
+    let status = message.with(&el("status", ns::SUBSCRIBERS));
+    assert!(options.refusal_while_inactive(&status).is_none());
 }
