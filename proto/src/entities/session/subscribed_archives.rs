@@ -248,10 +248,8 @@ impl Merge {
 
         for message in batch.messages {
             let wrapper = Stanza::parse(message.xml.as_bytes()).ok();
-            let wrapper = wrapper.filter(|it| {
-                !env.features.withholds(session, it, env)
-                    && !env.features.withheld_at(message.at, session, it, env)
-            });
+            let wrapper =
+                wrapper.filter(|it| !env.features.withheld_at(message.at, session, it, env));
             if let Some(mut wrapper) = wrapper {
                 let id = message.id;
                 imported::mark(

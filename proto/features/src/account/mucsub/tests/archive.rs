@@ -234,6 +234,24 @@ fn a_room_that_is_unavailable_at_any_site_gives_a_temporary_error_and_no_message
 }
 
 #[test]
+fn a_block_of_an_author_hides_only_the_messages_of_its_time() {
+    for blocked in [&format!("{HALL}/Juliet"), "juliet@capulet.lit"] {
+        let mut hall = Hall::new();
+        hall.configure(&[("whois", "anyone")]);
+        let romeo = hall.subscriber(ROMEO, "messages");
+        hall.writes("Before");
+        for name in ["block", "unblock"] {
+            hall.world.wait(1);
+            hall.changes_block(romeo, name, blocked);
+            if name == "block" {
+                hall.writes("Blocked");
+            }
+            assert_eq!(found(&mut hall, romeo, &[]), ["Before"], "{name} {blocked}");
+        }
+    }
+}
+
+#[test]
 fn a_block_of_the_inviter_does_not_stop_the_rest_of_the_archive() {
     let mut hall = Hall::new();
     let romeo = hall.world.enter("romeo@montague.lit/phone");

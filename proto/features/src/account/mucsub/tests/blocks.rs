@@ -6,7 +6,7 @@ const JULIET: &str = "juliet@capulet.lit";
 
 impl Hall {
     /// Sends `<block/>` or `<unblock/>`.
-    fn changes_block(&mut self, client: Client, name: &str, jid: &str) {
+    pub(super) fn changes_block(&mut self, client: Client, name: &str, jid: &str) {
         let item = format!("<item jid='{jid}'/>");
         let payload = format!("<{name} xmlns='{}'>{item}</{name}>", ns::BLOCKING);
         let request = format!("<iq type='set' id='b'>{payload}</iq>");
