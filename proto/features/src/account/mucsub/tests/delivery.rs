@@ -264,6 +264,17 @@ fn the_hints_of_a_message_decide_whether_it_waits() {
 }
 
 #[test]
+fn a_message_without_a_permanent_copy_precedes_the_missed_ones() {
+    let mut hall = Hall::new();
+    hall.offline_romeo();
+    hall.writes("One");
+    let hint = format!("<no-permanent-store xmlns='{}'/>", ns::HINTS);
+    hall.sends(hall.juliet, &format!("<body>Two</body>{hint}"));
+    hall.writes("Three");
+    assert_eq!(hall.fetches(ROMEO), ["Two", "One", "Three"]);
+}
+
+#[test]
 fn each_node_has_its_events_and_an_anonymous_room_shows_no_address() {
     let mut hall = Hall::new();
     let romeo = hall.subscriber(ROMEO, "presence affiliations config subscribers subject");
