@@ -24,6 +24,7 @@ use muster_proto::xml::{Build, el};
 use muster_proto::{author, ns};
 use serde::{Deserialize, Serialize};
 
+pub(super) use self::history::blocked_times;
 pub(super) use self::indirect::OccupantFilter;
 use super::{reports, sleep};
 use crate::is_own;

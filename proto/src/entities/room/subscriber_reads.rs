@@ -125,6 +125,12 @@ impl Room {
         }
     }
 
+    /// Whether a subscriber may know the real author of an archived message.
+    pub fn reveals_author(&self, user: &BareJid, was_anonymous: bool) -> bool {
+        !was_anonymous && !self.config.is_anonymous()
+            || self.own_affiliation(user) >= Affiliation::Admin
+    }
+
     /// The [`pages`] of destroyed rooms and of this one, in the direction of the request.
     fn pages_for(&self, user: &BareJid, request: &Read, env: &Env<'_>) -> Vec<Page> {
         let end = self.newest_message_id();

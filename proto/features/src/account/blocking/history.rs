@@ -1,7 +1,8 @@
 //! The recent changes of the block list of a subscriber (MucSub). The account reads missed messages
 //! later, and applies the list of the time at which the room has sent each.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
 
 use jid::Jid;
 use muster_proto::author;
@@ -64,6 +65,26 @@ pub(super) fn record(cx: &mut Cx<'_, '_>, addresses: &Blocked, enters: bool) {
     if !entries.is_empty() {
         cx.persist::<BlockHistory>(&entries);
     }
+}
+
+/// The times at which each address was on the list. The times of one address do not overlap.
+pub(in crate::account) fn blocked_times(session: &Session) -> Vec<(&Jid, Range<u64>)> {
+    let mut times = vec![];
+    let mut changed = BTreeMap::new();
+    let history = session.features.get::<BlockHistory>();
+    for entry in history.into_iter().flat_map(|it| &it.0) {
+        let start = changed.insert(&entry.jid, entry.at.0).unwrap_or(0);
+        if entry.was_listed {
+            times.push((&entry.jid, start..entry.at.0));
+        }
+    }
+
+    let blocked = session.features.get::<Blocked>();
+    for jid in blocked.into_iter().flat_map(|it| &it.0) {
+        times.push((jid, changed.get(jid).copied().unwrap_or(0)..u64::MAX));
+    }
+    times.retain(|(jid, time)| !time.is_empty() && !session.is_own(jid));
+    times
 }
 
 /// Whether the list of that time has the room or an author of this wrapper.

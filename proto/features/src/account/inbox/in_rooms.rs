@@ -17,7 +17,7 @@ use muster_proto::xml::{Build, el};
 use muster_proto::{author, codecs, ns};
 use parking_lot::Mutex;
 
-use super::conversation::{Conversation, Update, UpdateKind, hash};
+use super::conversation::{Conversation, Hash, Update, UpdateKind, hash};
 use super::index::busy;
 
 /// The count of a room stops at this number.
@@ -43,6 +43,44 @@ struct Entry {
     update: Update,
     /// A wall hides it from the class, except from its author.
     is_hidden: bool,
+    /// The date in milliseconds.
+    at: u64,
+    /// The [`covering`] addresses of the author in the room, and of the real author.
+    occupant: [Hash; 3],
+    real: [Hash; 3],
+    was_anonymous: bool,
+}
+
+/// The blocks of a subscriber: the end of each, by the hash of its address and its start.
+struct Blocks(BTreeMap<(Hash, u64), u64>);
+
+impl Blocks {
+    fn parse(text: &str) -> Self {
+        let block = |text: &str| {
+            let (address, time) = text.split_once(',')?;
+            let (start, end) = time.split_once(',')?;
+            Some((
+                (address.parse().ok()?, start.parse().ok()?),
+                end.parse().ok()?,
+            ))
+        };
+        Self(text.split(' ').filter_map(block).collect())
+    }
+
+    /// Whether one of the addresses was blocked at that date.
+    fn cover(&self, addresses: [Hash; 3], at: u64) -> bool {
+        addresses.into_iter().any(|address| {
+            let mut begun = self.0.range((address, 0)..=(address, at));
+            begun.next_back().is_some_and(|(_, end)| at < *end)
+        })
+    }
+}
+
+/// The hashes of the addresses whose block covers this one: the full one, the bare one, the domain.
+fn covering(address: &str) -> [Hash; 3] {
+    let bare = address.split_once('/').map_or(address, |it| it.0);
+    let domain = bare.split_once('@').map_or(bare, |it| it.1);
+    [address, bare, domain].map(hash)
 }
 
 /// The end of the archive.
@@ -214,7 +252,14 @@ fn entry_of(room: &Room, id: u64, xml: &[u8], reader: &Jid, env: &Env<'_>) -> Op
         kind,
     };
     let is_hidden = room.hides_message(|| message.child("x", ns::MUC_USER), reader, env);
-    Some(Entry { update, is_hidden })
+    Some(Entry {
+        update,
+        is_hidden,
+        at: archive::imported::date_of(id, xml, room.address.as_str()).0,
+        occupant: covering(message.from.as_ref().map_or("", |it| it.as_str())),
+        real: covering(&author),
+        was_anonymous: message.tags("status").next().is_some(),
+    })
 }
 
 /// The real author of an archived message. The room's own spelling needs no tree.
@@ -250,8 +295,16 @@ fn answer(iq: Stanza, class: Class, room: &mut Room, step: &mut Step<'_, Room>) 
         .unwrap_or_default();
     let mut conversation = Conversation::with_position(read);
     let user = hash(from.as_bare_str());
+
+    let blocks = Blocks::parse(request.attr("blocks").unwrap_or_default());
+    // The count must not tell who has written under a nickname.
+    let reveals = [false, true].map(|it| room.reveals_author(&from.to_bare(), it));
+    let is_blocked = |it: &Entry| {
+        blocks.cover(it.occupant, it.at)
+            || reveals[usize::from(it.was_anonymous)] && blocks.cover(it.real, it.at)
+    };
     let entries = Summary::of(class, room, step.now).updates.iter().rev();
-    for entry in entries.filter(|it| !it.is_hidden || it.update.author == user) {
+    for entry in entries.filter(|it| it.update.author == user || !it.is_hidden && !is_blocked(it)) {
         conversation.apply(entry.update, user);
     }
     let id = conversation.shown;

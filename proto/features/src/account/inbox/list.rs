@@ -349,7 +349,9 @@ fn read_message(
     then: impl FnOnce(&mut Cx<'_, '_>, Result<Option<Element>, StanzaError>) + Send + 'static,
 ) {
     if is_room(&peer, cx.step) {
-        return rooms::ask(cx, peer, 0, true, |cx, entry| {
+        // A subscribed room applies the blocks itself, each from its time.
+        let is_subscribed = cx.session.gets_messages_of(&peer.to_bare());
+        return rooms::ask(cx, peer, 0, true, move |cx, entry| {
             let is_shown = |result: &Element| {
                 let message = result
                     .get_child("forwarded", ns::FORWARD)
@@ -368,7 +370,8 @@ fn read_message(
                         !cx.step.features.withholds(cx.session, &it, cx.step)
                     })
             };
-            let result = entry.map(|entry| entry?.result.filter(is_shown));
+            let result =
+                entry.map(|entry| entry?.result.filter(|it| is_subscribed || is_shown(it)));
             then(cx, result);
         });
     }

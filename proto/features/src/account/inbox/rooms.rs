@@ -15,10 +15,11 @@ use muster_proto::session::Session;
 use muster_proto::stanza::{Condition, ErrorType, IqType, Stanza, StanzaError};
 use muster_proto::xml::{Build, el};
 
+use super::conversation::hash;
 use super::index::Snapshot;
 use super::list::Entry;
 use super::{Join, is_room, item_ids, query};
-use crate::account::sleep;
+use crate::account::{blocking, sleep};
 
 /// The number of rooms that one list asks at a time.
 const CONCURRENT_MAX: usize = 64;
@@ -172,6 +173,19 @@ fn ask_next(cx: &mut Cx<'_, '_>, join: Arc<Join<Rooms>>, uses_cache: bool, until
     });
 }
 
+/// The blocks that a subscribed room applies to the count: a hash, a start and an end for each.
+fn blocks(session: &Session, room: &Jid) -> Option<String> {
+    if !session.gets_messages_of(&room.to_bare()) {
+        return None;
+    }
+
+    let blocks: Vec<_> = blocking::blocked_times(session)
+        .iter()
+        .map(|(jid, time)| format!("{},{},{}", hash(jid.as_str()), time.start, time.end))
+        .collect();
+    (!blocks.is_empty()).then(|| blocks.join(" "))
+}
+
 /// Asks one room for its messages after the id `read`.
 pub(super) fn ask(
     cx: &mut Cx<'_, '_>,
@@ -182,6 +196,7 @@ pub(super) fn ask(
 ) {
     let request = el("count", ns::CONVERSATIONS).with("read", read.to_string());
     let request = request.with_some("message", wants_message.then_some("true"));
+    let request = request.with_some("blocks", blocks(cx.session, &room));
     let to = room.clone();
     cx.session.request_within(
         TIMEOUT,

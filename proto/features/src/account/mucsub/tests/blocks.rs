@@ -125,3 +125,33 @@ fn a_blocked_user_or_room_adds_no_subscription_to_an_account() {
         );
     }
 }
+
+#[test]
+fn a_blocked_message_is_neither_unread_nor_the_last_one() {
+    let nickname = format!("{HALL}/Juliet");
+    let list = format!("<iq type='get' id='i'><inbox xmlns='{}'/></iq>", ns::INBOX);
+    for (whois, blocked, expected) in [
+        (
+            "moderators",
+            nickname.as_str(),
+            ["all-unread='1'", "Before"],
+        ),
+        ("anyone", JULIET, ["all-unread='1'", "Before"]),
+        // The list must not identify an anonymous author.
+        ("moderators", JULIET, ["all-unread='2'", "During"]),
+    ] {
+        let mut hall = Hall::new();
+        hall.world.options.inbox = true;
+        hall.configure(&[("whois", whois)]);
+        let romeo = hall.subscriber(ROMEO, "messages");
+        hall.writes("Before");
+        hall.world.wait(1);
+        hall.changes_block(romeo, "block", blocked);
+        hall.writes("During");
+        assert_has(&hall.says(romeo, &list), &expected);
+
+        hall.world.wait(1);
+        hall.changes_block(romeo, "unblock", blocked);
+        assert_has(&hall.says(romeo, &list), &expected);
+    }
+}
