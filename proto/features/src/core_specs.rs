@@ -70,9 +70,8 @@ impl Feature for Spaces {
     fn register(&self, hooks: &mut Hooks) {
         const LABEL: &str = "Associated pubsub node";
 
-        hooks.room_setting(Field::text(SPACE_FIELD).label(LABEL), |uri| {
-            Space::parse(uri).is_some()
-        });
+        let field = Field::text(SPACE_FIELD).label(LABEL).value("");
+        hooks.room_setting(field, |uri| Space::parse(uri).is_some());
         hooks.room_info(|room, with_content| {
             let uri = room.setting(SPACE_FIELD).filter(|_| with_content)?;
             Some(Field::text("muc#roominfo_pubsub").label(LABEL).value(uri))
