@@ -101,7 +101,8 @@ class Stage:
         client = self.clients[name]
         client.send(f"<iq type='{kind}' id='ask'{f" to='{to}'" if to else ""}>{payload}</iq>")
         answer = client.answer("ask")
-        self.record(action, name, to)
+        # ejabberd drops a request that reaches a room while its process ends.
+        self.record(action, name, to.partition("@")[2] if "<destroy" in payload else to)
         return answer
 
     def send(self, action, name, xml):
