@@ -56,7 +56,7 @@ impl Access {
     /// Adds the access to a later room of the same name. The stricter anonymity applies to both.
     pub(super) fn followed_by(self, later: Self) -> Self {
         let mut periods = [self.periods, later.periods].concat();
-        // Whoever takes the name must not displace the earlier messages.
+        // The periods of a later room must not displace those of the earlier room.
         periods.truncate(PERIODS_MAX * PERIODS_MAX);
         Self {
             periods,

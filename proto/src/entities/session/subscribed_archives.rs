@@ -47,7 +47,7 @@ fn start(page: &Page) -> u64 {
     bound.map_or(0, |id| rank(page, id))
 }
 
-/// What the rooms have shown for one page. Without it, the next page only costs more.
+/// The answers of the rooms for one page. Without a cursor, the next page only costs more.
 #[derive(Clone, Debug, Default)]
 struct Cursor {
     newest: bool,

@@ -101,7 +101,7 @@ fn of_user(found: Credentials, external: &External) -> Result<Credentials, Accou
     is_same_user.then_some(found).ok_or(AccountError::Busy)
 }
 
-/// What a report of a source does to the stored account with that name.
+/// The effect of a source's report on the stored account with that name.
 enum Action {
     /// The account agrees with the report, is newer, or stays with another user.
     Keep,
